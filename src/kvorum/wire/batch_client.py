@@ -9,8 +9,8 @@ connection.
 
 When the peer has synced its WAL, it sends a *sync ack* with a batch number, which confirms that the
 writes of all batches up to that number are on disk. Sync acks are sent only if a request is waiting
-for one. If all operations of a batch wait for one, the peer may delay its response briefly, in order
-to send both frames together (``protocol/connections/held_acks.py``).
+for one. If that applies to all operations of a batch, the peer may delay its response briefly, in
+order to send both frames together (``protocol/connections/held_acks.py``).
 
 A response can be much larger than its batch. Once a response frame has reached
 ``RESPONSE_BYTES_MAX``, the remaining gets receive the status ``LATER``, and the sender retries
@@ -313,6 +313,7 @@ class Link:
         "response_times",
         "state",
         "sync_times",
+        "sync_us",
         "to_retry",
         "waiters",
     )  # fmt: skip
@@ -334,6 +335,8 @@ class Link:
         # The measurements and results of ``features/slow_peers.py``.
         self.response_times = IntervalMean()
         self.sync_times = IntervalMean()
+        # The moving average of the time from sending a batch to its sync ack, or 0 at first.
+        self.sync_us = 0
         # The fastest response on the current connection.
         self.fastest_us = TIMEOUT_MAX_US
         # Whether the peer is persistently much slower than the other peers.
@@ -404,6 +407,12 @@ class Link:
     def expected_us(self) -> int:
         """The latency by which peers are ranked. A slow peer comes last even between its pauses."""
         return self.latency.mean + (SLOW_PENALTY_US if self.is_slow else 0)
+
+    def expected_sync_us(self, now: int) -> int:
+        """Return how soon the peer will have a new write on disk. A stall raises this at once."""
+        expected = max(self.sync_us, self.expected_us)
+        unsynced = self.awaiting_sync_ack or self.in_flight
+        return max(expected, now - unsynced[0].sent_at) if unsynced else expected
 
     @property
     def is_reachable(self) -> bool:
@@ -728,7 +737,9 @@ class Link:
         peer = self.peer
         while unmarked and ((number - unmarked[0].number) & BATCH_NUMBER_MASK) < 0x80000000:
             batch = unmarked.popleft()
-            self.sync_times.add(now - batch.sent_at)
+            elapsed = now - batch.sent_at
+            self.sync_times.add(elapsed)
+            self.sync_us += (elapsed - self.sync_us) >> 3 if self.sync_us else elapsed
             for handler in batch.handlers:
                 if handler.wants_disk:
                     handler.on_disk(peer)

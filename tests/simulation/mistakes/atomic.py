@@ -34,9 +34,10 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
         leader: RaftLeader,
         follower: leader_module.FollowerProgress,
         last_index: int,
+        min_match_index: int,
         checks: list[Check] | None,
     ) -> None:
-        original_init(self, leader, follower, last_index, checks)
+        original_init(self, leader, follower, last_index, min_match_index, checks)
         self.wants_disk = False
 
     def append(

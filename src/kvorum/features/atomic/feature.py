@@ -238,6 +238,8 @@ class AtomicTables(Feature):
     @override
     def on_stop(self) -> None:
         self.feeds.stop()
+        self.groups.may_defer = False
+        self.groups.send_deferred()
 
     @property
     @override

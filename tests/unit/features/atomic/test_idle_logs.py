@@ -65,7 +65,8 @@ def test_applied_records_share_the_sync_of_the_next_write(cluster, monkeypatch):
     for _ in range(20):
         table.set("k", b"1")
         cluster.sleep(0.01)
-    assert 3 * 20 <= len(syncs) <= 3 * 22  # The nodes also store each other's disk marks.
+    # The third owner syncs two writes at once. The nodes also store each other's disk marks.
+    assert 2 * 20 + 10 <= len(syncs) <= 2 * 22 + 12
     cluster.sleep(2)
     assert all(node.when_durable.all_on_disk for node in nodes(cluster))
 

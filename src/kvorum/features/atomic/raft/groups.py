@@ -49,6 +49,7 @@ from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import LEAD, MAJORITY, REPORT, VOTE, Condition, Conditions
 from kvorum.protocol.replicas.partition_state import ReplicaRole
+from kvorum.protocol.timers import Timer
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import OVERDUE
 from kvorum.wire.messages.raft import RaftTerms
@@ -57,16 +58,20 @@ from kvorum.wire.messages.raft import RaftTerms
 # microseconds, and this value corresponds to the year 2112. It is half of the largest integer that
 # JavaScript represents exactly.
 START_INDEX_MAX: Final = 1 << 52
+# The entries for followers that a commit does not need are collected for at most this long, and
+# from at most this many groups, so that the batch does not stall its receiver.
+DEFERRED_US_MAX: Final = 25_000
+DEFERRING_LEADERS_MAX: Final = 64
 
 
 class RaftGroups:
     """This node's replicas of all Raft groups. There is one group for each partition."""
 
     __slots__ = (
-        "_core", "_known_terms", "_remote_logs", "_reported_terms", "_started_at",
-        "_stored_states", "active_leaders", "active_logs", "conditions", "cross_checks", "env",
-        "leaders", "logs", "me", "primary_region", "replica_sets", "retention", "ring",
-        "state_machine", "when_durable",
+        "_core", "_deferral_timer", "_deferring", "_known_terms", "_remote_logs",
+        "_reported_terms", "_started_at", "_stored_states", "active_leaders", "active_logs",
+        "conditions", "cross_checks", "env", "leaders", "logs", "may_defer", "me",
+        "primary_region", "replica_sets", "retention", "ring", "state_machine", "when_durable",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -100,6 +105,9 @@ class RaftGroups:
         self.leaders: dict[int, RaftLeader] = {}
         # The subset of ``leaders`` that has entries to send or requests to respond to.
         self.active_leaders: dict[int, RaftLeader] = {}
+        # The leaders that have deferred entries for some follower, by partition.
+        self._deferring: dict[int, RaftLeader] = {}
+        self.may_defer = True  # False while the node is stopping.
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in core.store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
@@ -109,6 +117,7 @@ class RaftGroups:
             if stored_history(state).joined_at:
                 self.active_logs[partition] = None
         self.conditions: Conditions = core.conditions
+        self._deferral_timer: Timer = Timer(core.timers, self.send_deferred)
         self.conditions.detect(Condition.UNREADABLE_LOG, self._is_unreadable)
         self.conditions.detect(Condition.REFILLING, self._is_refilling)
         self.conditions.detect(Condition.NON_VOTING, self._is_non_voting)
@@ -410,6 +419,19 @@ class RaftGroups:
         # A full link delays responses, and an election would void the entries on their way.
         is_link_slow = link.progress.any_connection.is_advancing(self.env.now)
         return NO_LEADER_ID if link.state == OVERDUE and not is_link_slow else leader_id
+
+    def on_deferred(self, leader: RaftLeader) -> None:
+        """Schedule the batch that will carry a leader's deferred entries."""
+        self._deferring[leader.log.partition] = leader
+        is_full = len(self._deferring) >= DEFERRING_LEADERS_MAX
+        self._deferral_timer.start_within(0 if is_full else DEFERRED_US_MAX)
+
+    def send_deferred(self) -> None:
+        """Send the deferred entries of all groups, which makes one batch for each member."""
+        leaders, self._deferring = self._deferring, {}
+        self._deferral_timer.stop()
+        for leader in leaders.values():
+            leader.send_deferred()
 
     def resend(self) -> bool:
         """Let the active leaders send outstanding entries. Return whether any work remains."""

@@ -6,9 +6,15 @@ own. A candidate with the votes of a majority therefore has every committed entr
 leader. It first appends a no-op entry. Once that entry is committed, all earlier entries are
 committed too.
 
-**Replication (section 5.3).** The leader sends each new entry to all replicas at once. A follower
-accepts entries only if they continue its own log. After a failure, the leader therefore *probes*
-the follower with an empty request before it sends many bytes, which might be rejected.
+**Replication (section 5.3).** A follower accepts entries only if they continue its own log. After
+a failure, the leader therefore *probes* the follower with an empty request before it sends many
+bytes, which might be rejected.
+
+**Deferred entries.** A new entry goes at once to the fastest followers that make a majority. The
+others get it in a batch with the entries of other groups, which saves them most of their wake-ups
+and syncs. They get it earlier if the commit is late or a follower fails. They also get it before
+any follower learns that it is committed. If the leader dies with deferred entries, a follower thus
+has an unapplied entry, which makes it start an election, and the next leader completes all logs.
 
 **Commit (section 5.4.2).** An entry of the leader's own term is committed when a majority of the
 owners has it on disk. While the partition moves, a majority of its future or former owners must
@@ -56,6 +62,7 @@ from kvorum.features.atomic.raft.log import (
 from kvorum.features.atomic.raft.open_checks import NO_ENTRY, Check, OpenChecks
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.model.binary import count_bits
+from kvorum.model.latency_estimator import HEDGE_MIN_US
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.overrides import override
 from kvorum.protocol.durability_queue import AwaitsDisk
@@ -85,6 +92,10 @@ DATA_LOSS_INDEX_GAP: Final = 1 << 32
 CHECK_PAUSE_US: Final = 100_000
 # A smaller request is sent without a probe, because that saves a round trip.
 PROBED_BYTES_MIN: Final = 4096
+# Larger entries are never deferred, because their cost is in their bytes and not in wake-ups.
+DEFERRED_BYTES_MAX: Final = 4096
+# For new entries, a follower is preferred if it syncs a third faster, and by this much more.
+SYNCS_FASTER_BY_US: Final = 300
 
 
 class Flow(Enum):
@@ -125,10 +136,12 @@ class FollowerProgress:
         "checks_from",
         "commit_index",
         "flow",
+        "is_deferred",
         "is_voting",
         "link",
         "match_index",
         "member",
+        "min_match_index",
         "next_index",
         "paused",
         "paused_at",
@@ -146,6 +159,10 @@ class FollowerProgress:
         self.read_seq = 0  # The latest round of heartbeats that the follower has acknowledged.
         # The highest commit index that the follower is known to have received.
         self.commit_index = 0
+        # The same for the highest index that all replicas have. The follower compacts up to it.
+        self.min_match_index = 0
+        # Whether the entries from ``next_index`` on are waiting for the next batch.
+        self.is_deferred = False
         # Incremented whenever entries must be sent again, so that responses to earlier requests can
         # be ignored.
         self.attempt = 0
@@ -160,6 +177,10 @@ class FollowerProgress:
         self.is_voting = True
         self.checks_from = 0  # The time from which the follower may be sent checks.
 
+    def is_current(self, index: int) -> bool:
+        """Return whether all entries before ``index`` have been sent or deferred."""
+        return self.is_deferred or (self.next_index == index and not self.paused)
+
     def is_retry_due(self, now: int) -> bool:
         link = self.link
         return self.retry_at <= now or (link.connected and now - link.opened_at < EAGER_RETRY_US)
@@ -167,6 +188,7 @@ class FollowerProgress:
     def pause(self, now: int) -> None:
         """Schedule a retry. The longer this follower has been failing, the longer the delay."""
         self.paused = True
+        self.is_deferred = False
         self.flow = Flow.UNCERTAIN
         self.paused_at = self.paused_at or now
         self.retry_at = now + min((now - self.paused_at) >> 1, FOLLOWER_PAUSE_MAX_US)
@@ -186,6 +208,7 @@ class _AppendResponseHandler(ReplyHandler):
         "_follower",
         "_last_index",
         "_leader",
+        "_min_match_index",
         "_read_seq",
     )
 
@@ -194,6 +217,7 @@ class _AppendResponseHandler(ReplyHandler):
         leader: "RaftLeader",
         follower: FollowerProgress,
         last_index: int,
+        min_match_index: int,
         checks: list[Check] | None,
     ) -> None:
         super().__init__()
@@ -205,6 +229,7 @@ class _AppendResponseHandler(ReplyHandler):
         self._attempt = follower.attempt
         self._read_seq = leader.read_seq
         self._commit_index = leader.commit_index
+        self._min_match_index = min_match_index
         self.wants_disk = (
             follower.match_index < last_index and not leader.volatile_mask & follower.bit
         )
@@ -215,6 +240,7 @@ class _AppendResponseHandler(ReplyHandler):
         follower.is_voting = True
         follower.read_seq = max(follower.read_seq, self._read_seq)
         follower.commit_index = max(follower.commit_index, self._commit_index)
+        follower.min_match_index = max(follower.min_match_index, self._min_match_index)
         follower.paused_at = 0
         if self._checks is not None:
             for check in self._checks:
@@ -239,7 +265,9 @@ class _AppendResponseHandler(ReplyHandler):
         reason, term, retry_after = decode_rejection(record)
         if reason == STALE_TERM:
             self._leader.groups.enter_term(self._leader.log, term)
-        elif reason == LOG_MISMATCH:
+            return
+        self._leader.send_deferred()
+        if reason == LOG_MISMATCH:
             if self._attempt == follower.attempt:
                 follower.attempt += 1
                 follower.match_index = min(follower.match_index, retry_after)
@@ -298,8 +326,10 @@ class RaftLeader:
 
     __slots__ = (
         "_campaigned_at",
+        "_deferrable",
         "_heartbeat_at",
         "_intact_voters",
+        "_late_at",
         "_me",
         "_on_elected",
         "_owners",
@@ -354,6 +384,9 @@ class RaftLeader:
         # need a majority of the learners. Otherwise it is 0.
         self.learner_mask = 0
         self._add_learners(groups.primary_region)
+        self._deferrable: list[FollowerProgress] = self._order_for_deferring()
+        # While entries are deferred, the time at which their commit is late. Otherwise ``NEVER``.
+        self._late_at: int = NEVER
         self.term = next_term(log.term, groups.me)
         # The members that have granted their vote, and whether each of them is a voting replica.
         self._votes: dict[int, bool] = {}
@@ -412,6 +445,26 @@ class RaftLeader:
             bit <<= 1
         if self.learner_mask:
             self._quorum_masks = (*self._quorum_masks, self.learner_mask)
+
+    def _order_for_deferring(self) -> list[FollowerProgress]:
+        """Return the followers in the order in which they get new entries, or none if all must.
+
+        All groups of a node prefer the same members, so that their entries share batches and syncs.
+        Each node begins with the member after itself, so that all members have an equal load.
+        """
+        owners, replicas = self._owners, self.replicas
+        if (
+            len(owners) < 3
+            or len(self.followers) != len(owners) - 1
+            or replicas.sets
+            # A majority might be on a single machine.
+            or replicas.owner_machines < len(owners)
+        ):
+            return []
+        by_member = {follower.member: follower for follower in self.followers}
+        members = sorted(by_member)
+        first = len([member for member in members if member < self._me])
+        return [by_member[member] for member in members[first:] + members[:first]]
 
     # Leader election (section 5.2).
 
@@ -516,15 +569,57 @@ class RaftLeader:
         for key, stored in log.unapplied[-1][1]:
             self.unapplied_records[key] = stored
         groups.active_logs[log.partition] = None
-        self.send_entries(
-            [
-                follower
-                for follower in self.followers
-                if follower.next_index == index and not follower.paused
-            ]
-        )
+        may_defer = groups.may_defer and len(records) > 0 and len(entry) <= DEFERRED_BYTES_MAX
+        followers = self._defer_spare_followers(index, len(check) > 0) if may_defer else []
+        self.send_entries(followers or [one for one in self.followers if one.is_current(index)])
         if not groups.when_durable.wait(_LocalSync(self, index)):
             self.on_synced(index)
+
+    def _defer_spare_followers(self, index: int, has_check: bool) -> list[FollowerProgress]:
+        """Return the followers that are enough to commit an entry, and defer it for the others.
+
+        The result is empty if the entry must go to all followers.
+        """
+        now, was_deferring = self.groups.env.now, False
+        for follower in self._deferrable:
+            was_deferring |= follower.is_deferred
+            if not (
+                follower.is_current(index)
+                and follower.is_voting
+                and follower.flow is Flow.REPLICATING
+                and follower.next_index > self.commit_index
+                and (follower.checks_from <= now or not has_check)
+            ):
+                return []
+        if not self._deferrable:
+            return []
+        spare = self._deferrable.copy()
+        chosen = [_take_fastest_to_sync(spare, now) for _ in range(len(self._owners) // 2)]
+        for follower in spare:
+            follower.is_deferred = True
+        if not was_deferring:
+            self._late_at = now + max(2 * spare[0].link.expected_sync_us(now), HEDGE_MIN_US)
+            self.groups.on_deferred(self)
+        return chosen
+
+    def send_deferred(self) -> None:
+        """Send the deferred entries now, if there are any."""
+        if self._late_at == NEVER:
+            return
+        self._late_at = NEVER
+        for follower in self.followers:
+            if follower.is_deferred:
+                # Once this follower has the entries, all replicas may have them. Saying so now
+                # saves a further request.
+                self._send([follower], None, self._min_match_without(follower))
+
+    def _min_match_without(self, excluded: FollowerProgress | None) -> int:
+        """Return the highest committed index that all other followers have."""
+        index = self.commit_index
+        for follower in self.followers:
+            if follower is not excluded:
+                index = min(index, follower.match_index)
+        return max(index, self.log.min_match_index)
 
     def on_synced(self, index: int) -> None:
         """Record that the local log has been synced to disk up to ``index``."""
@@ -539,6 +634,20 @@ class RaftLeader:
 
         ``reads`` are checks to include in addition to those of the entries.
         """
+        self._send(followers, reads, self.log.min_match_index)
+        if self._late_at != NEVER and followers and self._has_committed_deferred():
+            self.send_deferred()  # The request has revealed the commit index.
+
+    def _has_committed_deferred(self) -> bool:
+        for follower in self.followers:
+            if follower.is_deferred and follower.next_index <= self.commit_index:
+                return True
+        return False
+
+    def _send(
+        self, followers: list[FollowerProgress], reads: list[Check] | None, min_match: int
+    ) -> None:
+        """Send AppendEntries. All replicas that are not receivers have the entry ``min_match``."""
         log, groups = self.log, self.groups
         if self.role is not Role.LEADER:
             # This node has stepped down, and its log may contain another leader's entries by now.
@@ -547,12 +656,13 @@ class RaftLeader:
         has_checks, operation_compares = bool(reads or self.checks.of_entries), False
         checks: list[Check] | None = None
         for follower in followers:
+            follower.is_deferred = False
             first = follower.next_index = max(follower.next_index, log.compacted_index + 1)
             compares = has_checks and self._can_compare(follower)
             if first != operation_first or compares != operation_compares:
                 operation_first, operation_compares = first, compares
                 checks = list(reads or ()) if compares else None
-                operation, last_index = self._build_append_entries(first, checks)
+                operation, last_index = self._build_append_entries(first, min_match, checks)
                 if not operation:
                     # An entry is damaged on this node, so it cannot be sent. Step down, so that an
                     # owner with an intact copy can become the leader.
@@ -562,10 +672,11 @@ class RaftLeader:
                 follower.flow, operation_first = Flow.PROBING, -1
                 # The response must not confirm the checks of entries that the probe leaves out.
                 checks = list(reads or ()) if compares else None
-                operation, last_index = self._build_append_entries(first, checks, is_probe=True)
+                operation, last_index = self._build_append_entries(first, min_match, checks, True)
             link = follower.link
+            stated = min(min_match, last_index)
             if link.connected and link.send_op(
-                operation, _AppendResponseHandler(self, follower, last_index, checks)
+                operation, _AppendResponseHandler(self, follower, last_index, stated, checks)
             ):
                 follower.next_index = last_index + 1
                 follower.paused = False
@@ -575,7 +686,7 @@ class RaftLeader:
                 self.pause(follower)
 
     def _build_append_entries(
-        self, first: int, checks: list[Check] | None, is_probe: bool = False
+        self, first: int, min_match: int, checks: list[Check] | None, is_probe: bool = False
     ) -> tuple[bytes, int]:
         """Return an AppendEntries operation that starts at index ``first``, and its last index.
 
@@ -611,7 +722,7 @@ class RaftLeader:
             prev_index,
             prev_term,
             self.commit_index,
-            log.min_match_index,
+            min(min_match, last_index),
             flags,
             entries,
         )
@@ -624,6 +735,7 @@ class RaftLeader:
         follower.pause(self.groups.env.now)
         if self.role is Role.LEADER:
             self.groups.active_leaders[self.log.partition] = self
+            self.send_deferred()
 
     def confirm_leadership(self, check: Check | None = None) -> int:
         """Return the sequence number of the heartbeats that a read must wait for.
@@ -679,19 +791,21 @@ class RaftLeader:
         Every AppendEntries request carries the commit index, so a busy leader has nothing to send
         here.
         """
-        min_match_index = min(
-            [follower.match_index for follower in self.followers], default=self.commit_index
-        )
-        self.log.min_match_index = max(
-            self.log.min_match_index, min(min_match_index, self.commit_index)
-        )
+        self.log.min_match_index = self._min_match_without(None)
         self.send_entries(
-            [
-                follower
-                for follower in self.followers
-                if not follower.paused
-                and (follower.commit_index < self.commit_index or not follower.is_voting)
-            ]
+            [one for one in self.followers if not (one.paused or self._is_informed(one))]
+        )
+
+    def _is_informed(self, follower: FollowerProgress) -> bool:
+        """Return whether a follower votes, and knows how far it may apply and compact its log.
+
+        The limit for compaction is worth a request only once all replicas have caught up.
+        """
+        index = self.commit_index
+        return (
+            follower.is_voting
+            and follower.commit_index >= index
+            and not follower.min_match_index < index <= self.log.min_match_index
         )
 
     def resend(self) -> bool:
@@ -705,10 +819,15 @@ class RaftLeader:
             self.send_heartbeats(
                 [follower for follower in self.followers if follower.read_seq < self.read_seq]
             )
+        if self._late_at != NEVER and now >= self._late_at and self.commit_index < last:
+            self.send_deferred()
+        if self._has_nothing_to_resend:
+            return len(self.pending) > 0
         has_checks = self._resend_checks(now)
         due = [
             follower
             for follower in self.followers
+            if not follower.is_deferred
             if (follower.is_retry_due(now) if follower.paused else follower.next_index <= last)
         ]
         self.send_entries([follower for follower in due if self._may_send_more(follower, now)])
@@ -729,11 +848,8 @@ class RaftLeader:
 
     @property
     def followers_are_current(self) -> bool:
-        """Whether all followers are voting and know the current commit index."""
-        return all(
-            follower.is_voting and follower.commit_index >= self.commit_index
-            for follower in self.followers
-        )
+        """Whether ``send_commit_index`` has nothing to tell any follower."""
+        return all(self._is_informed(follower) for follower in self.followers)
 
     # Confirming reads with a second disk (``cross_checks.py``).
 
@@ -840,10 +956,7 @@ class RaftLeader:
     def _has_nothing_to_resend(self) -> bool:
         if self.role is not Role.LEADER or self.checks.of_entries or self.checks.of_responses:
             return False
-        for follower in self.followers:
-            if follower.paused or follower.next_index <= self.log.last_index:
-                return False
-        return True
+        return all(follower.is_current(self.log.last_index + 1) for follower in self.followers)
 
     def _commit(self, index: int) -> None:
         """Commit and apply the entries up to ``index``."""
@@ -911,6 +1024,16 @@ class RaftLeader:
         pending, self.pending = self.pending, deque()
         for request in pending:
             request.on_leadership_lost()
+
+
+def _take_fastest_to_sync(followers: list[FollowerProgress], now: int) -> FollowerProgress:
+    """Remove and return the first follower, or a later one that syncs clearly faster."""
+    best, best_us = 0, followers[0].link.expected_sync_us(now)
+    for index in range(1, len(followers)):
+        sync_us = followers[index].link.expected_sync_us(now)
+        if sync_us + (sync_us >> 1) + SYNCS_FASTER_BY_US < best_us:
+            best, best_us = index, sync_us
+    return followers.pop(best)
 
 
 def _move_fastest_first(followers: list[FollowerProgress], count: int) -> None:
