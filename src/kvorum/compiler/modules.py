@@ -29,7 +29,8 @@ COMPILED: Final = {
     "dynamodb/expressions": "conditions document_paths placeholders updates",
     "dynamodb/items": "index_reads operations page_builder",
     "dynamodb/schema": "numbers",
-    "dynamodb/store": "bulk_reads index_maintenance pending_write table_scan work_estimate writes",
+    "dynamodb/store": "bulk_reads claim_batches index_maintenance pending_write table_scan"
+    " work_estimate writes",
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"

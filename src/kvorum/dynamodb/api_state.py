@@ -4,6 +4,7 @@ from kvorum.dynamodb.node_call import NodeCall
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.stalls import StallDetector
 from kvorum.dynamodb.store.catalog import Catalog
+from kvorum.dynamodb.store.claim_batches import ClaimBatches
 from kvorum.dynamodb.store.contended_items import ContendedItems
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.item_queue import ItemQueue
@@ -19,6 +20,7 @@ class ApiState:
         self.catalog = Catalog(runtime.node)
         self.backfills = BackfillSchedule()
         self.call_limit = CallLimit(runtime.node)
+        self.claim_batches = ClaimBatches(runtime.node.timers)
         self.contended = ContendedItems()
         self.stalls = StallDetector(runtime)
         # The updates of contended items, by the id of the table and the key of the item.

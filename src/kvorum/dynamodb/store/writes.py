@@ -165,7 +165,11 @@ def run_writes(
     """
     if any(pending.lock is not None or pending.write.table.indexes for pending in writes):
         call.outlive_connection()
-        yield from _claim(call, _expected_claims(writes))
+        expected = _expected_claims(writes)
+        if expected and len(writes) == 1 and writes[0].lock is None and queue is None:
+            yield from _claim_in_batch(call, expected)
+        else:
+            yield from _claim(call, expected)
     yield from _send(call, [pending for pending in writes if pending.answer is None])
     rounds, is_last_round = 1, False
     rounds_blocked: dict[bytes, int] = {}
@@ -351,6 +355,18 @@ def _expected_claims(writes: list[PendingWrite]) -> dict[PendingWrite, list[Node
 
 def _is_put(write: ItemWrite) -> bool:
     return write.function in (PUT_ITEM, REPLACE_ITEM)
+
+
+def _claim_in_batch(call: ApiCall, claims: dict[PendingWrite, list[NodeRequest]]) -> Steps[None]:
+    """Like ``_claim``, but send the claims together with those of concurrent calls."""
+    batches = call.api.claim_batches
+    batch = batches.try_start()
+    if not batch:
+        batch = yield from call.wait_for(batches.wait)
+    try:
+        yield from _claim(call, claims)
+    finally:
+        batches.finish(batch)
 
 
 def _claim(call: ApiCall, claims: dict[PendingWrite, list[NodeRequest]]) -> Steps[None]:
