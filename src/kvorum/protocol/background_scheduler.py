@@ -233,6 +233,11 @@ class BackgroundScheduler:
         """Whether any task has work."""
         return bool(self._active)
 
+    @property
+    def is_step_due(self) -> bool:
+        """Whether the next call of the node's timers will run a step."""
+        return self._armed and self._due <= self._shared.env.now
+
     def _arm(self, time: int) -> None:
         self._armed = True
         self._due = time

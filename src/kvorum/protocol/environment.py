@@ -197,6 +197,7 @@ class Environment(ABC):
         self.busy_us = 0
         # The latencies of recently completed requests, in microseconds.
         self.latencies: list[int] = []
+        self.last_sample_began = -1  # When the last request in ``latencies`` began.
         # Records longer than this many bytes are sent over a separate connection, so that they do
         # not delay small ones.
         self.large_bytes = config.large_bytes
@@ -392,7 +393,15 @@ def count_duration(counts: OperationCounts, took: int) -> None:
 
 
 def record_latency(env: Environment, took: int) -> None:
-    """Record a request's latency, so that background work can back off when requests are slow."""
+    """Record a request's latency, so that background work can back off when requests are slow.
+
+    Requests that began together count once. The later puts of a batch wait for the earlier ones,
+    and a single batch would otherwise outweigh all other samples.
+    """
+    began = env.now - took
+    if began == env.last_sample_began:
+        return
+    env.last_sample_began = began
     if len(env.latencies) >= LATENCIES_KEPT:
         del env.latencies[: LATENCIES_KEPT // 2]
     env.latencies.append(took)

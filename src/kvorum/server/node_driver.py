@@ -50,6 +50,7 @@ class NodeDriver:
         # The event loop's timers with their deadlines, earliest last. A request's short timer is
         # usually canceled again, and the longer one below it then need not be set anew.
         self._timers: list[tuple[int, TimerHandle]] = []
+        self._has_postponed_timers = False
         self._is_stopped = False
         self._last_refusal = ""  # The text that was logged last, so that it is not repeated.
         # The number of damaged records that have been reported in the log so far.
@@ -103,7 +104,7 @@ class NodeDriver:
                 connection.process_input(data)
         deadline = node.next_deadline()
         timers_us = 0
-        if 0 <= deadline <= env.now:
+        if 0 <= deadline <= env.now and not self._sends_before_step():
             began = monotonic_ns()
             node.advance()
             timers_us = (monotonic_ns() - began) // 1000
@@ -133,6 +134,18 @@ class NodeDriver:
         self.committer.wake()
         node.stop_idle_sweep()
         self._schedule_timer(ended_at)
+
+    def _sends_before_step(self) -> bool:
+        """Return whether to leave the timers to the next iteration, which follows at once.
+
+        The queued output would otherwise wait for a step of background work. This never happens
+        twice in a row, so that a busy node still makes its steps.
+        """
+        has_output = len(self.dirty) > 0 or len(self.env.dirty) > 0
+        self._has_postponed_timers = (
+            has_output and not self._has_postponed_timers and self.node.background.is_step_due
+        )
+        return self._has_postponed_timers
 
     def _flush(self) -> None:
         now = self.env.now
@@ -164,8 +177,10 @@ class NodeDriver:
         deadline, timers = self.node.next_deadline(), self._timers
         while timers and timers[-1][0] < deadline:
             timers.pop()[1].cancel()
-        if deadline < 0 or (timers and timers[-1][0] == deadline):
+        if deadline < 0 or (timers and timers[-1][0] == deadline > now):
             return
+        if timers and timers[-1][0] == deadline:
+            timers.pop()[1].cancel()  # It was rounded up, and the deadline has passed.
         # uvloop counts whole milliseconds. If it rounded down, it would spin until the deadline.
         delay_ms = max(deadline - now + 999, 0) // 1000
         timers.append((deadline, self.loop.call_later(delay_ms / 1000, self._on_timer, deadline)))

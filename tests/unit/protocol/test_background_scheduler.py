@@ -210,12 +210,23 @@ def test_earlier_slow_requests_do_not_excuse_the_delay_that_work_causes():
 def test_work_that_begins_after_a_pause_sees_the_latest_requests():
     scenario = SchedulerScenario()
     for took in [LATENCY_LIMIT_US] * LATENCIES_KEPT + [LOW_LATENCY_US] * LATENCIES_KEPT:
+        scenario.env.now += 1
         record_latency(scenario.env, took)
     assert len(scenario.env.latencies) <= LATENCIES_KEPT
     scenario.run(SECOND)
     scenario.background.wake(FixedWork(10**6))
     scenario.run(1_000)
     assert scenario.background.p99 == LOW_LATENCY_US
+
+
+def test_slow_batch_among_fast_requests_does_not_reduce_the_share():
+    scenario = busy_with_requests()
+    for number in range(300):
+        scenario.run(10_000)
+        record_latency(scenario.env, LOW_LATENCY_US)
+        for _ in range(0 if number % 30 else 100):
+            record_latency(scenario.env, 2 * LATENCY_LIMIT_US)
+    assert scenario.background.share == MAX_SHARE
 
 
 def test_new_node_soon_learns_that_requests_are_slow_anyway():

@@ -51,7 +51,7 @@ CHANGES_PER_EPOCH_MIN: Final = 64
 # shift by 6). Distributing a topology is expensive in such a cluster, so fewer and larger changes
 # are cheaper.
 CHANGES_SHIFT: Final = 6
-VISITS_MAX: Final = 64  # The number of partitions that are examined without a pause.
+VISITS_MAX: Final = 8  # The number of partitions that are examined without a pause.
 VISIT_COST: Final = 4  # The cost of examining a partition, in units of background work.
 # The cost of applying a changed assignment. Charging it leaves time for requests between epochs.
 CHANGE_COST: Final = 100

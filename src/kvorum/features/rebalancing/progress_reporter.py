@@ -34,7 +34,7 @@ from kvorum.wire.batch_client import OK
 if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import RebalanceController
 
-VISITS_MAX: Final = 64  # The number of partitions that are examined without a pause.
+VISITS_MAX: Final = 8  # The number of partitions that are examined without a pause.
 VISIT_COST: Final = 4  # The cost of examining a partition, in units of background work.
 # A report that is not periodic waits until nothing has happened for this long. Epochs and
 # confirmations come in bursts, and a report after each of them would be wasted.
