@@ -26,7 +26,7 @@ from kvorum.server.disk.flush_threads import FlushThreads
 from kvorum.server.disk.read_threads import ReadThreads
 from kvorum.server.environment import ServerEnvironment
 from kvorum.server.net.connection import Listener
-from kvorum.server.stalls import STALL_US, StallReporter
+from kvorum.server.stalls import CPU_READ_INTERVAL_US, STALL_US, StallReporter
 from kvorum.wire.put_deadlines import CLOCK_AGE_MAX_US
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ class NodeDriver:
         # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
         self.lags = OperationCounts().durations
         self._stalls = StallReporter(node)
+        self._cpu_read_due = 0  # A value of ``Environment.busy_us``.
         # A timer fires in every probe interval, so a longer time between iterations is a stall.
         self._gap_max_us = node.config.probe_interval_ms * 1000 + STALL_US
         self.resumed_at = 0  # When the last such stall ended, or 0.
@@ -90,7 +91,8 @@ class NodeDriver:
         node = self.node
         if node.store.closed:
             return  # This iteration began while the node was stopping, and can log nothing.
-        if env.now >= self._stalls.cpu_read_due:
+        if env.busy_us >= self._cpu_read_due:
+            self._cpu_read_due = env.busy_us + CPU_READ_INTERVAL_US
             self._stalls.read_cpu()
         began_at = env.now
         if monotonic_ns() // 1000 - began_at > CLOCK_AGE_MAX_US:

@@ -8,7 +8,7 @@ from kvorum.protocol.node import Node
 
 STALL_US: Final = 50_000
 REPORT_INTERVAL_US: Final = 1_000_000  # A node that keeps stalling logs only this often.
-# Reading the CPU time is a system call, so it is read at most this often.
+# Reading the CPU time is a system call, so it is read only after the node has been busy this long.
 CPU_READ_INTERVAL_US: Final = 5_000
 
 
@@ -17,7 +17,6 @@ class StallReporter:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self.cpu_read_due = 0
         self._cpu_us = 0
         self._reported_at = -REPORT_INTERVAL_US
         self._collection_began = 0
@@ -36,7 +35,6 @@ class StallReporter:
     def read_cpu(self) -> None:
         """Note the CPU time before an iteration."""
         self._cpu_us = thread_time_ns() // 1000
-        self.cpu_read_due = self._node.env.now + CPU_READ_INTERVAL_US
 
     def report(self, phases: dict[str, int], largest_input: str) -> None:
         """Log the current iteration. ``phases`` has the duration of each of its phases."""

@@ -70,6 +70,7 @@ class FlushThreads:
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
         self._stopping = Event()
+        self._is_stopped = False  # The same for the event loop, which tests it in every iteration.
         self._threads = [
             Thread(target=_work, args=(self._syncs,), name="kvorum-syncer", daemon=True),
             Thread(target=_work, args=(self._flushes,), name="kvorum-mover", daemon=True),
@@ -85,7 +86,7 @@ class FlushThreads:
 
         Called at the end of each event loop iteration, after the write-ahead log has been written.
         """
-        if self._stopping.is_set():
+        if self._is_stopped:
             return
         buffer = self._buffer
         if buffer.wants_freeze:
@@ -269,6 +270,7 @@ class FlushThreads:
         The threads' results are applied before this method returns. `Store.close_clean` syncs the
         remaining writes.
         """
+        self._is_stopped = True
         self._stopping.set()
         self._syncs.put(None)
         self._flushes.put(None)
