@@ -19,16 +19,21 @@ class Behavior(StrEnum):
     CAPACITY = "capacity"
 
 
-def behaviors_without(names: Iterable[str]) -> frozenset[Behavior]:
-    """Return all behaviors but the named ones. Raises ``ValueError`` for an unknown name.
+def behaviors_named(names: Iterable[str]) -> frozenset[Behavior]:
+    """Return the named behaviors. Raises ``ValueError`` for an unknown name.
 
     Each element of ``names`` may list several names, separated by commas.
     """
-    behaviors = set(Behavior)
+    behaviors = set[Behavior]()
     for name in ",".join(names).replace(",", " ").split():
         try:
-            behaviors.discard(Behavior(name.lower().replace("_", "-")))
+            behaviors.add(Behavior(name.lower().replace("_", "-")))
         except ValueError:
             known = ", ".join(Behavior)
             raise ValueError(f"strict mode has no behavior {name!r}; it has {known}") from None
     return frozenset(behaviors)
+
+
+def behaviors_without(names: Iterable[str]) -> frozenset[Behavior]:
+    """Return all behaviors but the named ones. Raises ``ValueError`` for an unknown name."""
+    return frozenset(Behavior) - behaviors_named(names)

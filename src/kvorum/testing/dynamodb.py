@@ -1,7 +1,7 @@
 """One in-memory node with the DynamoDB API, behind the pytest fixture ``kvorum_dynamodb``."""
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
@@ -37,6 +37,8 @@ class DynamoDB:
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
         self.kept_tables: set[str] = set()  # The tables that ``reset`` leaves as they are.
+        # Called when strict mode or a fault rule is switched on. The pytest plugin sets it.
+        self.on_misbehavior: Callable[[], object] = lambda: None
 
     @property
     def endpoint_url(self) -> str:
@@ -81,6 +83,8 @@ class DynamoDB:
         """Switch strict mode on or off until the next reset. ``without`` omits behaviors."""
         names = [without] if isinstance(without, str) else [*without]
         self._control("PUT", "strict", enabled=enabled, without=names)
+        if enabled:
+            self.on_misbehavior()
 
     def settle(self) -> None:
         """In strict mode, behave as if all earlier calls had been made long ago."""
@@ -114,6 +118,7 @@ class DynamoDB:
         self._control(
             "POST", "faults", **selection, **failure, delay_ms=delay_ms, unprocessed=unprocessed
         )
+        self.on_misbehavior()
 
     def faults(self) -> list[dict[str, Any]]:
         """Return the fault rules. The key ``affected`` counts the calls that each has hit."""
@@ -126,9 +131,15 @@ class DynamoDB:
     def explanations(self) -> list[str]:
         """Return what strict mode and fault rules have done to calls, with the latest last."""
         return [
-            f"[{one['cause']}] {one['text']}" + (f" ({one['count']} times)" * (one["count"] > 1))
-            for one in self._control("GET", "explanations")["explanations"]
+            f"[{one['cause']}] {one['text']}"
+            + f" ({one['count']} times)" * (one["count"] > 1)
+            + f" (at {one['caller']})" * bool(one["caller"])
+            for one in self.explanation_details()
         ]
+
+    def explanation_details(self) -> list[dict[str, Any]]:
+        """Return the explanations as ``GET /kvorum/explanations`` lists them."""
+        return list(self._control("GET", "explanations")["explanations"])
 
     def table_names(self) -> list[str]:
         """Return the names of all tables."""

@@ -1,4 +1,4 @@
-"""The DynamoDB part of the pytest plugin: its fixtures, its options and the strict marker.
+"""The DynamoDB part of the pytest plugin: the fixtures and their node.
 
 Like ``plugin.py``, it imports the rest of this package only when a test needs the node.
 """
@@ -19,18 +19,6 @@ SESSION_FIXTURE: Final = "kvorum_dynamodb_session"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.getgroup("kvorum").addoption(
-        "--kvorum-strict",
-        action="store_true",
-        help="let the DynamoDB node behave as badly as AWS is allowed to",
-    )
-    parser.getgroup("kvorum").addoption(
-        "--kvorum-without",
-        action="append",
-        default=[],
-        metavar="BEHAVIOR",
-        help="switch off a behavior of the DynamoDB node's strict mode, such as short-pages",
-    )
     parser.addini(
         AUTOSTART,
         "start the DynamoDB node and set the AWS variables before any test module is imported",
@@ -45,21 +33,6 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
         stack = ExitStack()
         early_config.add_cleanup(stack.close)
         stack.enter_context(_environment(stack.enter_context(_running(early_config))))
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line(
-        "markers",
-        "kvorum_strict(enabled=True, without=()): let the DynamoDB node behave as badly as AWS is "
-        "allowed to in this test",
-    )
-    if without := config.getoption("--kvorum-without"):
-        from kvorum.emulator.behaviors import behaviors_without
-
-        try:
-            behaviors_without(without)
-        except ValueError as error:
-            raise pytest.UsageError(f"--kvorum-without: {error}") from None
 
 
 @contextmanager
@@ -126,10 +99,7 @@ def _kvorum_dynamodb_implied(request: pytest.FixtureRequest) -> None:
         request.getfixturevalue("kvorum_dynamodb")
 
 
-# The hooks below use the older style of wrapper, because pluggy before 1.2 supports no other.
-
-
-@pytest.hookimpl(hookwrapper=True)
+@pytest.hookimpl(hookwrapper=True)  # pluggy before 1.2 supports only this style of wrapper.
 def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
     """Keep the tables that a fixture with a wider scope than a test creates, until its teardown."""
     node = request.config.stash.get(NODE, None)
@@ -147,36 +117,3 @@ def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
     yield
     created.update({*node.table_names()} - {*before} - node.kept_tables)
     node.kept_tables |= created
-
-
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
-    """Apply strict mode to the test itself, but not to its fixtures, whose data counts as old."""
-    config, marker = item.config, item.get_closest_marker("kvorum_strict")
-    if USES_NODE not in item.stash or not (marker or config.getoption("--kvorum-strict")):
-        yield
-        return
-    arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
-    _set_strict(config.stash[NODE], config.getoption("--kvorum-without"), *arguments, **options)
-    yield
-    config.stash[NODE].strict(False)
-
-
-def _set_strict(
-    node: "DynamoDB", never: list[str], /, enabled: bool = True, without: str | list[str] = ""
-) -> None:
-    node.strict(enabled, without=[*never, *([without] if isinstance(without, str) else without)])
-
-
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Add what strict mode and fault rules have done to the report of a failed test."""
-    report = (yield).get_result()
-    if report.failed and report.when != "teardown" and USES_NODE in item.stash:
-        try:
-            text = "\n".join(item.config.stash[NODE].explanations())
-        except OSError as error:
-            text = f"The node does not respond: {error}"
-        if text:
-            title = "what kvorum's DynamoDB node did on purpose (the latest is last)"
-            report.sections.append((title, text))

@@ -1,15 +1,8 @@
 """The DynamoDB fixtures in an application's test suite: scopes, strict mode, faults and reports."""
 
-import os
-import re
-import shutil
-import subprocess
-import sys
-from pathlib import Path
-
+from tests.support.application_suite import run_pytest
 from tests.support.mentions import assert_mentions
 
-ROOT = Path(__file__).parents[3]
 CONFTEST = """
 import boto3
 import pytest
@@ -122,24 +115,6 @@ def test_order(endpoint, kvorum_dynamodb):
 """
 
 
-def run_pytest(folder, files, *options, **variables):
-    for name, text in files.items():
-        (folder / name).write_text(text)
-    inherited = {
-        name: value
-        for name, value in os.environ.items()
-        if not name.startswith("AWS_") and not name.lower().endswith("_proxy")
-    }
-    return subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *options],
-        cwd=folder,
-        env=inherited | {"AWS_EC2_METADATA_DISABLED": "true"} | variables,
-        capture_output=True,
-        text=True,
-        check=False,
-    ).stdout
-
-
 def test_tables_last_as_long_as_the_fixture_that_created_them(tmp_path):
     files = {"conftest.py": CONFTEST, "test_a.py": SCOPES, "test_b.py": NEXT_MODULE}
     output = run_pytest(tmp_path, files)
@@ -163,15 +138,6 @@ def test_autostart_serves_a_client_that_is_created_at_import_behind_a_proxy(tmp_
     proxy = {"HTTP_PROXY": "http://127.0.0.1:1", "NO_PROXY": "internal.example"}
     output = run_pytest(tmp_path, files, AWS_MAX_ATTEMPTS="1", **proxy)
     assert "= 1 passed in" in output, output
-
-
-def test_example_of_the_manual_fails_only_in_strict_mode_with_the_explanation_shown(tmp_path):
-    page = (ROOT / "docs" / "dynamodb-testing.md").read_text()
-    example, explanation = re.findall(r"^```\w+\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)[:2]
-    shutil.copytree(ROOT / "deploy" / "compose" / "tables", tmp_path / "tables")
-    marked = "import pytest\npytestmark = pytest.mark.kvorum_strict\n"
-    output = run_pytest(tmp_path, {"test_marked.py": marked + example, "test_plain.py": example})
-    assert_mentions(output, explanation.strip(), "FAILED test_marked.py", "1 failed, 1 passed")
 
 
 def test_fixture_that_is_named_first_still_reaches_the_node(tmp_path):

@@ -4,6 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvorum.emulator.explanations import LOG_DELAY_SECONDS
+from tests.support.fakes.dynamodb import refused, table
 from tests.support.fakes.emulator import EmulatorNode, item
 
 THINGS = {"TableName": "things"}
@@ -62,6 +63,14 @@ def test_only_the_page_that_was_not_continued_is_explained(node, operation, requ
         assert counts(node) == {(caller, "short-pages"): 1}
     assert received not in read(**request_, **start)
     assert counts(node) == {}
+
+
+def test_new_table_is_explained_at_the_line_that_has_created_it(node):
+    with node.strict("new-tables").headers(caller="creator"):
+        node.db.create_table(**table("new", "pk"))
+    with node.headers(caller="user"):
+        assert "ResourceNotFound" in refused(node.db.scan, TableName="new")
+    assert counts(node) == {("creator", "new-tables"): 1}
 
 
 def test_page_may_be_continued_with_a_key_condition(node):

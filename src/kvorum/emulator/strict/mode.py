@@ -120,21 +120,21 @@ class StrictCall(Hooks):
         table = next(iter(tables_in(body)), "")
         is_strict = Behavior.NEW_TABLES in self._behaviors
         if is_strict:
-            new_tables.check_table_call(name, table, self._explainer)
+            new_tables.check_table_call(name, table)
         response = yield from operation(call)
         if name in ("DescribeTable", "DeleteTable"):
             new_tables.activate(table)
         elif is_strict and name in ("CreateTable", "RestoreTableFromBackup"):
-            new_tables.add(table)
+            new_tables.add(self._explainer, table)
         elif is_strict and name == "UpdateTable":
             for update in decode(UpdateTable, body).global_secondary_index_updates or ():
                 if update.create is not None:
-                    new_tables.add(table, update.create.index_name)
+                    new_tables.add(self._explainer, table, update.create.index_name)
         return response
 
     def _run_on_items(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
         if Behavior.NEW_TABLES in self._behaviors:
-            self._mode.new_tables.check_item_call(items, self._explainer)
+            self._mode.new_tables.check_item_call(items)
         if self._behaviors:  # A test that inspects an item does not send it again for the program.
             for part in items.parts:
                 self._explainer.on_follow_up(unprocessed.follow_up(items, part))

@@ -3,7 +3,7 @@
 A description never reports that state, because boto3's waiter would then sleep for 20 seconds.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.store.catalog import not_found
@@ -23,50 +23,57 @@ ERRORS: Final = {
 ADVICE: Final = "wait until DescribeTable reports it as ACTIVE"
 
 
+class _Creation(NamedTuple):
+    active_at: int
+    explainer: Explainer  # Of the call that has created the table or index.
+
+
 class NewTables:
     """The tables and global indexes that are not active yet."""
 
     def __init__(self, env: Environment) -> None:
         self._env = env
-        # When each becomes active, by table name and index name. A table has no index name.
-        self._active_at: dict[tuple[str, str], int] = {}
+        # By table name and index name. A table has no index name.
+        self._creations: dict[tuple[str, str], _Creation] = {}
 
-    def add(self, table: str, index: str = "") -> None:
+    def add(self, explainer: Explainer, table: str, index: str = "") -> None:
         now = self._env.now
-        self._active_at = {key: at for key, at in self._active_at.items() if at > now}
-        self._active_at[table, index] = now + CREATING_US
+        self._creations = {key: one for key, one in self._creations.items() if one.active_at > now}
+        self._creations[table, index] = _Creation(now + CREATING_US, explainer)
 
     def activate(self, table: str) -> None:
         """Make a table and its indexes active."""
-        self._active_at = {key: at for key, at in self._active_at.items() if key[0] != table}
+        self._creations = {key: one for key, one in self._creations.items() if key[0] != table}
 
     def clear(self) -> None:
-        self._active_at.clear()
+        self._creations.clear()
 
-    def check_table_call(self, operation: str, table: str, explainer: Explainer) -> None:
+    def check_table_call(self, operation: str, table: str) -> None:
         """Raise ``Failure`` if an operation on a table has to wait until the table is active."""
         if operation in ERRORS and self._is_creating(table):
-            _explain(explainer, f"{operation} on {table}", "table")
+            self._explain(f"{operation} on {table}", table)
             if ERRORS[operation] == RESOURCE_NOT_FOUND:
                 raise not_found(table)
             text = "Attempt to change a resource which is still in use: Table is being created"
             raise Failure(ERRORS[operation], f"{text}: {table}")
 
-    def check_item_call(self, items: ItemCall, explainer: Explainer) -> None:
+    def check_item_call(self, items: ItemCall) -> None:
         """Raise ``Failure`` if a call uses a table or index that is not active."""
         for part in items.parts:
             table, index = part.table.name, items.index_name
             if self._is_creating(table):
-                _explain(explainer, f"{items.name} on {table}", "table")
+                self._explain(f"{items.name} on {table}", table)
                 raise not_found()
             if index and self._is_creating(table, index):
-                _explain(explainer, items.subject, f"index {index}")
+                self._explain(items.subject, table, index)
                 raise invalid(f"Cannot read from backfilling global secondary index: {index}")
 
     def _is_creating(self, table: str, index: str = "") -> bool:
-        return (table, index) in self._active_at and self._env.now < self._active_at[table, index]
+        creation = self._creations.get((table, index))
+        return creation is not None and self._env.now < creation.active_at
 
-
-def _explain(explainer: Explainer, subject: str, what: str) -> None:
-    problem = f"{subject} failed, because the {what} was still being created"
-    explainer.add(Behavior.NEW_TABLES, problem, ADVICE)
+    def _explain(self, subject: str, table: str, index: str = "") -> None:
+        """Blame the line that has created the table or index, because that line should wait."""
+        what = f"index {index}" if index else "table"
+        problem = f"{subject} failed, because the {what} was still being created"
+        self._creations[table, index].explainer.add(Behavior.NEW_TABLES, problem, ADVICE)

@@ -1,0 +1,252 @@
+"""The part of the pytest plugin for strict mode: its options, its marker and its reports.
+
+It imports the package ``strict`` only when a test uses strict mode or a fault rule.
+"""
+
+import warnings
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import pytest
+
+from kvorum.testing.dynamodb_plugin import NODE, USES_NODE
+
+if TYPE_CHECKING:
+    from kvorum.testing.dynamodb import DynamoDB
+    from kvorum.testing.strict.accepted_findings import AcceptedFindings
+    from kvorum.testing.strict.findings import Finding, Findings, Outcome
+    from kvorum.testing.strict.request_labels import RequestLabels
+
+LABELS: Final = pytest.StashKey["RequestLabels"]()
+ACCEPT: Final = "kvorum_strict_accept"
+LIBRARIES: Final = "kvorum_strict_libraries"
+# The methods through which unittest calls setUp, tearDown and cleanups, and their async forms.
+UNITTEST_FIXTURES: Final = ("_callSetUp", "_callTearDown", "_callCleanup")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("kvorum")
+    group.addoption(
+        "--kvorum-strict-program",
+        action="store_true",
+        help="let the DynamoDB node behave as badly as AWS is allowed to, but only towards the "
+        "program under test",
+    )
+    group.addoption(
+        "--kvorum-strict",
+        action="store_true",
+        help="like --kvorum-strict-program, but also towards the calls that tests make directly",
+    )
+    group.addoption(
+        "--kvorum-without",
+        action="append",
+        default=[],
+        metavar="BEHAVIOR",
+        help="switch off a behavior of the DynamoDB node's strict mode, such as short-pages",
+    )
+    group.addoption(
+        "--kvorum-findings", metavar="FILE", help="write the findings of strict mode as JSON"
+    )
+    parser.addini(
+        ACCEPT,
+        "accepted findings of strict mode, each as PATH[:LINE or FUNCTION] BEHAVIOR...",
+        type="linelist",
+    )
+    parser.addini(
+        LIBRARIES,
+        "packages or modules whose DynamoDB calls count as those of their callers",
+        type="args",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line(
+        "markers",
+        "kvorum_strict(enabled=True, without=(), program=False): let the DynamoDB node behave as "
+        "badly as AWS is allowed to in this test, with program=True only towards the program",
+    )
+    if config.getoption("--kvorum-strict") and config.getoption("--kvorum-strict-program"):
+        raise pytest.UsageError(
+            "--kvorum-strict includes the direct calls of tests, and --kvorum-strict-program "
+            "exempts them; pass only one of the two"
+        )
+    if without := config.getoption("--kvorum-without"):
+        from kvorum.emulator.behaviors import behaviors_without
+
+        try:
+            behaviors_without(without)
+        except ValueError as error:
+            raise pytest.UsageError(f"--kvorum-without: {error}") from None
+    if config.getini(ACCEPT):
+        _accepted(config)
+    config.pluginmanager.register(_Summary(config))
+
+
+def _accepted(config: pytest.Config) -> "AcceptedFindings":
+    from kvorum.testing.strict.accepted_findings import AcceptedFindings
+
+    try:
+        return AcceptedFindings(config.getini(ACCEPT))
+    except ValueError as error:
+        raise pytest.UsageError(f"{ACCEPT}: {error}") from None
+
+
+def _start_labels(config: pytest.Config) -> "RequestLabels":
+    """Label the requests until the end of the test."""
+    if LABELS not in config.stash:
+        from kvorum.testing.strict.call_sites import CallSites
+        from kvorum.testing.strict.request_labels import RequestLabels
+
+        sites = CallSites(config.rootpath, config.getini(LIBRARIES))
+        labels = RequestLabels(config.stash[NODE].endpoint_url, sites, _accepted(config))
+        config.stash[LABELS] = labels
+        config.add_cleanup(labels.close)
+    config.stash[LABELS].start()
+    return config.stash[LABELS]
+
+
+def _stop_labels(config: pytest.Config) -> None:
+    if labels := config.stash.get(LABELS, None):
+        labels.stop()
+        while labels.accepted.invalid_comments:
+            message = labels.accepted.invalid_comments.pop(0)
+            warnings.warn(pytest.PytestWarning(message), stacklevel=1)
+
+
+# The hooks below use the older style of wrapper, because pluggy before 1.2 supports no other.
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
+    """Let explanations name their line, also if a test calls ``strict`` or ``fault`` itself."""
+    yield
+    config = request.config
+    if request.fixturename == "_kvorum_dynamodb_node" and NODE in config.stash:
+        config.stash[NODE].on_misbehavior = partial(_start_labels, config)
+    elif request.fixturename == "kvorum_dynamodb":
+        request.addfinalizer(partial(_stop_labels, config))
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+    """Apply strict mode to the test itself, but not to its fixtures, whose data counts as old."""
+    config, marker = item.config, item.get_closest_marker("kvorum_strict")
+    program = config.getoption("--kvorum-strict-program")
+    if USES_NODE not in item.stash or not (
+        marker or program or config.getoption("--kvorum-strict")
+    ):
+        yield
+        return
+    arguments, options = (marker.args, marker.kwargs) if marker else ((), {"program": program})
+    switch_on = partial(_switch_on, item, *arguments, **options)
+    switch_on()
+    node, case = config.stash[NODE], getattr(item, "instance", None)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in UNITTEST_FIXTURES:  # pytest runs them as part of the test.
+            if method := getattr(case, name, None):
+                patch.setattr(case, name, partial(_run_as_fixture, node, switch_on, method))
+        yield
+    node.strict(False)
+
+
+def _switch_on(
+    item: pytest.Item, /, enabled: bool = True, without: str | list[str] = "", program: bool = False
+) -> None:
+    config = item.config
+    names = [without] if isinstance(without, str) else without
+    config.stash[NODE].strict(enabled, without=[*config.getoption("--kvorum-without"), *names])
+    if enabled:
+        labels = _start_labels(config)
+        labels.exempts_tests = program
+        if isinstance(item, pytest.Function):  # The file of a doctest belongs to the program.
+            labels.sites.add_test_file(item.path)
+
+
+def _run_as_fixture(
+    node: "DynamoDB",
+    switch_on: Callable[[], None],
+    method: Callable[..., None],
+    /,
+    *arguments: Any,
+    **options: Any,
+) -> None:
+    __tracebackhide__ = True
+    node.strict(False)
+    method(*arguments, **options)
+    switch_on()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add what strict mode and fault rules have done to the report of a test."""
+    report = (yield).get_result()
+    if report.when == "teardown" or USES_NODE not in item.stash:
+        return
+    explanations: list[dict[str, Any]] = []
+    if report.failed:
+        try:
+            explanations = item.config.stash[NODE].explanation_details()
+            text = "\n".join(map(_line_of_report, explanations))
+        except OSError as error:
+            text = f"The node does not respond: {error}"
+        if text:
+            title = "what kvorum's DynamoDB node did on purpose (the latest is last)"
+            report.sections.append((title, text))
+    labels = item.config.stash.get(LABELS, None)
+    if labels is not None and labels.is_started:
+        outcome: Outcome = {
+            "findings": [_finding(one, labels) for one in explanations if one["cause"] != "fault"],
+            "has_exempt_calls": labels.exempt_requests > 0,
+            "has_strict_calls": labels.strict_requests > 0,
+        }
+        report.kvorum_strict_outcome = outcome
+
+
+def _line_of_report(explanation: dict[str, Any]) -> str:
+    caller, count = explanation["caller"], explanation["count"]
+    text = f"[{explanation['cause']}] {explanation['text']}" + f" ({count} times)" * (count > 1)
+    return f"{caller}: {text}" if caller else text
+
+
+def _finding(explanation: dict[str, Any], labels: "RequestLabels") -> "Finding":
+    line = labels.lines.get(explanation["caller"])
+    return {
+        "file": line.file if line else None,
+        "line": line.number if line else None,
+        "function": line.function if line else None,
+        "behavior": explanation["cause"],
+        "problem": explanation["problem"],
+        "fix": explanation["fix"],
+    }
+
+
+class _Summary:
+    """Collects the findings from the reports of all tests, and shows them at the end of the run."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._reports: list[pytest.TestReport] = []
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if hasattr(report, "kvorum_strict_outcome"):
+            self._reports.append(report)
+
+    def pytest_sessionfinish(self) -> None:
+        name = self._config.getoption("--kvorum-findings")
+        if name and not hasattr(self._config, "workerinput"):  # Workers of xdist have that.
+            self._findings().write(self._config.invocation_params.dir / name)
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        if self._reports and (lines := [*self._findings().summary()]):
+            terminalreporter.section("findings of kvorum's strict mode")
+            for line in lines:
+                terminalreporter.line(line)
+
+    def _findings(self) -> "Findings":
+        from kvorum.testing.strict.findings import Findings
+
+        findings = Findings()
+        for report in self._reports:
+            findings.add(report.nodeid, report.failed, report.kvorum_strict_outcome)
+        return findings
