@@ -380,7 +380,9 @@ def live_versions(found: Found[Any]) -> list[Value]:
 class AnyTable(Generic[V]):
     """The base class of ``Table`` and ``AsyncTable``. ``name`` is the table's name."""
 
-    # Tables have no ``__slots__``, so that tests can patch the methods of one table.
+    # The slot makes ``name`` visible on the class, where ``mock.create_autospec`` looks for it.
+    # The subclasses have no ``__slots__``, so that tests can patch the methods of one table.
+    __slots__ = ("_values", "name")
 
     def __init__(self, name: str, values: Codec[V]) -> None:
         self.name = name
