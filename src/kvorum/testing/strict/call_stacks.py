@@ -1,4 +1,4 @@
-"""Follows the stack of a call back through threads, asyncio tasks and lazy paginators.
+"""Follows the stack of a call back through threads, asyncio tasks and lazy iterators.
 
 In ``executor.submit(table.put_item, ...)`` or ``asyncio.gather(table.get_item(...), ...)``, the
 real stack of the request has no frame of the program. This module therefore remembers the *origin*
@@ -9,7 +9,7 @@ import asyncio
 import inspect
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from typing import Any, Final, NamedTuple
@@ -36,7 +36,7 @@ Stack = tuple[Frame, ...]  # The innermost frame is first.
 
 
 class CallStacks:
-    """The origins of threads, tasks and paginators."""
+    """The origins of threads, tasks and lazy iterators."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self._patch = patch
@@ -54,6 +54,8 @@ class CallStacks:
         for name in PAGINATORS:
             if iterator := getattr(sys.modules.get(name), "PageIterator", None):
                 self._wrap(iterator, "__init__", self._on_own_origin)
+        if model := getattr(sys.modules.get("pynamodb.models"), "Model", None):
+            self._wrap(model, "batch_get", self._on_generator)
         self.is_recording = True
 
     def current(self) -> Stack:
@@ -70,6 +72,8 @@ class CallStacks:
             if module in PAGINATORS and frame.f_locals.get("self") in self._origins:
                 owner = frame.f_locals["self"]
                 break
+            if code is _with_origin.__code__:
+                return (*frames, *frame.f_locals["origin"])
             if frame is task_frame:
                 owner = task
                 break
@@ -81,7 +85,9 @@ class CallStacks:
         if owner in self._patched:
             return
         self._patched.add(owner)
-        method = getattr(owner, name)
+        attribute = inspect.getattr_static(owner, name)
+        is_class_method = isinstance(attribute, classmethod)
+        method = attribute.__func__ if is_class_method else attribute
 
         @wraps(method)
         def wrapper(*arguments: Any, **options: Any) -> Any:
@@ -90,7 +96,7 @@ class CallStacks:
                 return handler(method, *arguments, **options)
             return method(*arguments, **options)
 
-        self._patch.setattr(owner, name, wrapper)
+        self._patch.setattr(owner, name, classmethod(wrapper) if is_class_method else wrapper)
 
     def _on_own_origin(self, method: Any, owner: object, /, *arguments: Any, **options: Any) -> Any:
         self._origins[owner] = self.current()
@@ -100,6 +106,9 @@ class CallStacks:
         task = create_task(*arguments, **options)
         self._origins[task] = self.current()
         return task
+
+    def _on_generator(self, method: Any, /, *arguments: Any, **options: Any) -> Iterator[Any]:
+        return _with_origin(method(*arguments, **options), self.current())
 
     def _on_submit(
         self, submit: Any, executor: object, job: Any, /, *arguments: Any, **options: Any
@@ -112,6 +121,12 @@ class CallStacks:
             return job(*arguments, **options)
 
         return submit(executor, run)
+
+
+def _with_origin(generator: Iterator[Any], origin: Stack) -> Iterator[Any]:
+    """Put a frame on a generator's stack, in which ``CallStacks.current`` finds ``origin``."""
+    __tracebackhide__ = True
+    yield from generator
 
 
 def _current_task() -> asyncio.Task[Any] | None:
