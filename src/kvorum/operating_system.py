@@ -28,6 +28,7 @@ PROC: Final = "/proc"  # This file system exists only on Linux.
 # Flags of os.open that Windows lacks.
 O_DIRECTORY: Final[int] = getattr(os, "O_DIRECTORY", 0)
 O_NOFOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
+_RWF_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 
 # macOS reports no hard limit on open files, but may refuse a soft limit above this one (OPEN_MAX).
 MACOS_OPEN_FILES_MAX: Final = 10_240
@@ -155,6 +156,20 @@ def read_ahead(descriptor: int, offset: int, size: int) -> None:
             os.posix_fadvise(descriptor, start, length, os.POSIX_FADV_WILLNEED)
         elif sys.platform != "win32":
             os.pread(descriptor, length, start)
+
+
+def read_cached(descriptor: int, buffer: bytearray, offset: int) -> bool:
+    """Fill a buffer from a file if that needs no disk, and return whether it was possible.
+
+    It never is without Linux's ``RWF_NOWAIT``, which some file systems lack too. A failed attempt
+    may start to read the missing pages, which ``disk_reads`` counts.
+    """
+    if sys.platform == "linux" and _RWF_NOWAIT:
+        try:
+            return os.preadv(descriptor, [buffer], offset, _RWF_NOWAIT) == len(buffer)
+        except (OSError, NotImplementedError):
+            return False
+    return False
 
 
 def disk_reads() -> int:

@@ -34,7 +34,7 @@ COMPILED: Final = {
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
-    " description_fences dynamodb_storage replica_reads requests",
+    " description_fences dynamodb_storage prefetch replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
     " leader log open_checks primary_region retention upkeep",
     "features/ranges": "range_read",
@@ -44,7 +44,7 @@ COMPILED: Final = {
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
     " record stored_record version_vector",
     "protocol": "clock_monitor core disk_space durability_queue environment feature node outcomes"
-    " peer_features request_handlers shared_state timers",
+    " peer_features prefetch_plans prefetch_queues request_handlers shared_state timers",
     "protocol/connections": "fair_queue held_acks inbound outbound peer_connector session",
     "protocol/health": "conditions detection",
     "protocol/replicas": "dead_ranges due_index merge_remote reap_generations record_sender"
@@ -55,8 +55,8 @@ COMPILED: Final = {
     "server": "environment node_driver",
     "server/disk": "flush_threads",
     "server/net": "connection outbound",
-    "storage": "engine sorted_keys space store synced_position wal write_buffer",
-    "storage/engines": "lmdb memory",
+    "storage": "engine prefetch sorted_keys space store synced_position wal write_buffer",
+    "storage/engines": "lmdb lmdb_page_lookup memory",
     "wire": "batch_client batch_server client_frames framing progress put_deadlines record_runs",
 }
 

@@ -10,11 +10,12 @@ has failed or is outdated, the write buffer reads from the engine itself.
 memtable hides the changed records until it is retired. Results that the flush may have changed are
 marked as outdated at that moment, including those of reads that are still running.
 
-**Cold and warm.** A read in a thread costs several times the CPU time of a read from memory. Each
-wait for the disk therefore grants a credit of reads, and the store is warm again when the credit is
-used up. A single wait grants little, because the system can evict a page at any time, but the
-credit grows quickly while waits recur. Background scans have their own credit, so that they do not
-slow down requests whose records are in memory.
+**Cold and warm.** A read in a thread costs several times the CPU time of a read from memory. Even
+in a cold store, a record therefore needs no thread if the engine can tell that it is in memory.
+That test has a cost too, and scans have none. Each wait for the disk thus grants a credit of reads,
+and the store is warm again when the credit is used up. A single wait grants little, because the
+system can evict a page at any time, but the credit grows quickly while waits recur. Background
+scans have their own credit, so that they do not slow down requests whose records are in memory.
 
 The following reads still delay the whole node:
 
@@ -276,7 +277,8 @@ class Prefetcher:
         if read is not None and read.is_usable:
             value: bytes | None = read.result
             return value
-        rows = self.rows([(key, key + b"\0")], 1, False, 0)
+        has_rows = self._buffer.has_prefetched_rows
+        rows = self.rows([(key, key + b"\0")], 1, False, 0) if has_rows else None
         if rows is None:
             return self._engine.get(key)
         return rows[0][1] if rows else None

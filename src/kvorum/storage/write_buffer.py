@@ -637,7 +637,9 @@ class WriteBuffer:
         unread = {
             key
             for key in keys
-            if not self.is_in_memory(key) and not (prefetcher is not None and prefetcher.has(key))
+            if not self.is_in_memory(key)
+            and not (prefetcher is not None and prefetcher.has(key))
+            and self.engine.get_may_wait(key)
         }
         if len(unread) > 1:
             try:

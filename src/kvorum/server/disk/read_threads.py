@@ -54,6 +54,11 @@ class ReadThreads:
             self._prefetcher.on_disk_wait()
 
     def _start(self, read: Callable[[], object], on_read: OnRead) -> None:
+        # By testing whether a page is in memory, the event loop may have started its read. That
+        # shows that the store is cold, but the loop has not waited.
+        if (count := disk_reads()) != self._loop_disk_reads:
+            self._loop_disk_reads = count
+            self._prefetcher.on_disk_wait()
         self._counters.thread_reads += 1
         self._unfinished += 1
         self._reads.put((read, on_read))

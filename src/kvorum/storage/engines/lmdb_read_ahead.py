@@ -28,13 +28,13 @@ from kvorum.storage.engines.lmdb_file_check import (
     read_meta,
     read_page,
 )
+from kvorum.storage.engines.lmdb_page_lookup import DEPTH_MAX
 from kvorum.storage.scan_window import Scan
 
 # This many reads in flight saturate a cloud volume, and delay a request by about 10 ms there.
 PAGES_AT_ONCE: Final = 32
 # Two pages with at most this many others between them are read with one request.
 GAP_PAGES_MAX: Final = 4
-DEPTH_MAX: Final = 32  # LMDB's own limit. A damaged file can claim more.
 
 # The pages of one level of the tree, in the order of the scan, each with the runs that touch it.
 _Level = Iterator[tuple[int, Ranges]]

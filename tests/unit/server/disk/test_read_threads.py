@@ -9,6 +9,7 @@ import pytest
 from kvorum.counters import Counters
 from kvorum.server.disk import read_threads
 from kvorum.server.disk.flush_threads import Job
+from kvorum.storage.engines import lmdb_page_lookup
 from kvorum.storage.engines.lmdb import LmdbEngine
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum
@@ -23,6 +24,7 @@ def test_reads_move_to_threads_after_a_disk_wait(
 
     engine, keys = LmdbEngine(str(tmp_path), 1 << 20), [b"%03d" % n for n in range(200)]
     engine.commit([], [], [(key, add_checksum(key, key)) for key in keys])
+    monkeypatch.setattr(lmdb_page_lookup, "read_cached", lambda *_: False)
     buffer, counters, jobs = WriteBuffer(engine), Counters(), SimpleQueue[Job]()
     monkeypatch.setattr(read_threads, "disk_reads", lambda: 0)
     monkeypatch.setattr(read_threads, "monotonic_ns", iter(range(0, 10**15, 10**9)).__next__)
