@@ -22,8 +22,15 @@ from kvorum.features.atomic.replica_reads import READS_MAX
 # 400 KB, and the caller may not need all results.
 LEADER_READS_AT_ONCE: Final = 32
 READ_COST_BYTES: Final = 2048  # A read takes about as long as processing this many bytes.
+# Each round of reads costs a query to nearly every node, so a larger cluster has larger rounds.
+ROUND_FACTOR_MAX: Final = 4
 
 ReadResult = bytes | Failure | None  # None stands for a missing key.
+
+
+def round_factor(call: NodeCall) -> int:
+    """Return how many times as much a round of reads covers as in a cluster of ``n`` nodes."""
+    return min(call.node.ring.replica_groups, ROUND_FACTOR_MAX)
 
 
 class BulkRead:
@@ -87,7 +94,8 @@ class BulkRead:
         return values
 
     def _ask_replicas(self) -> Steps[None]:
-        window = range(self._next, min(self._next + READS_MAX, len(self._reads)))
+        count = READS_MAX * round_factor(self._call)
+        window = range(self._next, min(self._next + count, len(self._reads)))
         positions = [position for position in window if position not in self._buffered]
         replicas = self._call.node.feature(AtomicTables).replica_reads
         results: dict[int, bytes | None] = yield from self._call.wait_for(

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.runtime import Steps
-from kvorum.dynamodb.store.bulk_reads import scan_all
+from kvorum.dynamodb.store.bulk_reads import round_factor, scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
@@ -114,8 +114,11 @@ def walk_ring(
     # The size of this node's part of the table only guides the first requests, so it may be wrong.
     node = call.node
     local_records, local_bytes = node.records.table_stats.of(table)
-    partitions = _Partitions(call, table, low, high, local_records < node.ring.partitions // 2)
-    at_once = PARTITIONS_AT_ONCE if wants_all and local_bytes <= BYTES_AT_ONCE else 1
+    groups, factor = node.ring.replica_groups, round_factor(call)
+    at_once_max, bytes_at_once = PARTITIONS_AT_ONCE * factor, BYTES_AT_ONCE * factor
+    is_sparse = local_records * groups < node.ring.partitions // 2
+    partitions = _Partitions(call, table, low, high, is_sparse)
+    at_once = at_once_max if wants_all and local_bytes * groups <= bytes_at_once else 1
     rows_consumed = 0
     while True:
         parts = yield from partitions.take(at_once)
@@ -133,8 +136,8 @@ def walk_ring(
                 if parts or rows_consumed >= ROWS_PER_YIELD:
                     rows_consumed = 0
                     yield from call.pause(0)  # Let other requests run.
-        wanted = at_once * BYTES_AT_ONCE // size
-        at_once = max(1, min(wanted, at_once * GROWTH_FACTOR, PARTITIONS_AT_ONCE))
+        wanted = at_once * bytes_at_once // size
+        at_once = max(1, min(wanted, at_once * GROWTH_FACTOR, at_once_max))
 
 
 def _take_slice(

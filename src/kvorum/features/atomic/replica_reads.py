@@ -49,7 +49,7 @@ from kvorum.thresholds import REPLICA_READ_BYTES
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery, ReplicaReadResponse
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 
-READS_MAX: Final = 256  # In one call of ``ReplicaReads.read``.
+READS_MAX: Final = 256  # In one call of ``ReplicaReads.read``, for each ``n`` members.
 SCANNED_ROWS_MAX: Final = 1024  # A member stops reading once it has scanned this many rows.
 # A cold store serves this many scans of one query, so that two queries fit into the prefetcher.
 COLD_SCANS_MAX: Final = WINDOWS_MAX // 2

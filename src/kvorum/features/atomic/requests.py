@@ -391,8 +391,13 @@ class AtomicRequests(TableKind):
             else:
                 self._waiting.setdefault(partition, []).append(request)
         else:
-            replicas = self._requests.replica_sets.of(request.key)
-            self._forward(request, False, replicas.route(False))
+            order = self._requests.replica_sets.of(request.key).route(False)
+            # Any other owner would usually have to relay the request to this one.
+            leader_id = groups.primary_region.preferred_leader(partition)
+            if leader_id in order:
+                order.remove(leader_id)
+                order.append(leader_id)
+            self._forward(request, False, order)
 
     def _hand_over(self, request: AtomicRequest) -> None:
         """Leave a request to the other owners, for example because this node's disk is full."""

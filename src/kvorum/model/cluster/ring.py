@@ -265,6 +265,12 @@ class Ring:
         """Return the range of engine keys of a partition's records, as (start, exclusive end)."""
         return partition_range(partition, self.shift)
 
+    @property
+    def replica_groups(self) -> int:
+        """How many times this region has as many members as a partition has owners, at least 1."""
+        members = [member for member in self.topology.members if member.region == self.region]
+        return max(1, len(members) // self.n)
+
     def partitions_of(self, member: int) -> list[int]:
         """Return the partitions that a member owns, in ring order."""
         return [p for p, owners in enumerate(self._owners) if member in owners]
