@@ -5,6 +5,10 @@ site_dir: site
 theme:
   name: material
   font: false            # Do not load fonts from another site. Only pages with diagrams load mermaid.
+hooks:
+  - scripts/site_pages.py  # Adds the README, the changelog, the benchmarks and deploy/.
+extra_css:
+  - site.css
 markdown_extensions:
   - admonition
   - attr_list
@@ -18,13 +22,16 @@ markdown_extensions:
           class: mermaid
           format: !!python/name:pymdownx.superfences.fence_code_format
 nav:
-  - README.md
+  - Home: README.md
+  - Contents: contents.md
   - Get started:
       - Tutorial: tutorial.md
       - Concepts: concepts.md
       - Comparison: comparison.md
+      - Benchmarks: benchmarks/README.md
       - Known limitations: limitations.md
       - Glossary: glossary.md
+      - Changelog: CHANGELOG.md
   - Write an application:
       - Data modeling: data.md
       - Change feeds and consumers: changes.md
@@ -39,6 +46,7 @@ nav:
       - Production checklist: operate/production.md
       - Three machines: operate/machines.md
       - Running a cluster: operate/cluster.md
+      - Deployment files: deploy/README.md
       - Load balancers: operate/load-balancers.md
       - Kubernetes: operate/kubernetes.md
       - Autoscaling: operate/autoscaling.md
@@ -69,10 +77,12 @@ nav:
       - Wire protocol: reference/wire.md
       - Storage formats: reference/storage.md
   - Internals:
+      - Contributing: CONTRIBUTING.md
       - Tour of the source: internals/tour/README.md
       - Architecture: internals/architecture.md
       - The Dynamo paper: internals/dynamo-paper.md
       - Replication: internals/replication.md
+      - Inside the DynamoDB API: internals/dynamodb.md
       - Waiting, retrying and timing out: internals/time.md
       - Continuous backups: internals/backups.md
       - How kvorum is tested: internals/testing.md
@@ -80,3 +90,5 @@ nav:
       - Releases: internals/releases.md
 validation:
   omitted_files: ignore
+  links:
+    anchors: warn

@@ -25,6 +25,7 @@ from typing import Self
 
 import pytest
 
+from scripts import site_pages
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import Stopwatch, wait_until
@@ -283,20 +284,23 @@ def test_index_links_to_every_page_of_the_manual() -> None:
     linked = {docs / link for link in LINK.findall((docs / "README.md").read_text())}
     tour = docs / "internals" / "tour"
     within = set(tour.glob("*.md")) - {tour / "README.md"}
-    assert linked == set(docs.rglob("*.md")) - {docs / "README.md"} - within
+    inside = {page for page in linked if docs in page.resolve().parents}
+    assert inside == set(docs.rglob("*.md")) - {docs / "README.md"} - within
 
 
 def test_every_link_points_to_an_existing_page_and_heading() -> None:
     """``make docs`` also checks the links within ``docs/``, but it takes minutes to install."""
     docs = ROOT / "docs"
     pages = [*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", *ROOT.glob("deploy/*.md")]
+    on_site = {ROOT / source for source in site_pages.sources().values()}
+    assert on_site.issuperset(pages)
     for page in [*pages, *docs.rglob("*.md")]:
         for target in LINK.findall(page.read_text(encoding="utf-8")):
             path, _, anchor = target.partition("#")
             leads_to = page.parent / path if path else page
             assert leads_to.exists(), f"{page}: {target}"
-            outside = docs in page.parents and docs not in leads_to.resolve().parents
-            assert not outside, f"{page}: {target} is not on the built site"
+            is_on_site = docs in leads_to.resolve().parents or leads_to.resolve() in on_site
+            assert is_on_site or leads_to.is_dir(), f"{page}: {target} is not on the built site"
             assert not anchor or anchor in anchors(leads_to), f"{page}: {target}"
 
 

@@ -26,6 +26,7 @@ PAGES = ["README.md", *re.findall(r"^\| \[\d+\. .*?\]\(([\w-]+\.md)\)", TOUR_IND
 OVERVIEW_PAGES = [
     "architecture.md",
     "dynamo-paper.md",
+    "dynamodb.md",
     "glossary.md",
     "replication.md",
     "testing.md",
@@ -59,7 +60,7 @@ def broken_references(text: str) -> list[str]:
     return [
         f"{file}:{symbol}"
         for file, symbol in full_references(text)
-        if symbol not in symbols_in(file)
+        if symbol not in symbols_in(file) | symbols_in(f"dynamodb/{file}")
     ]
 
 
@@ -137,7 +138,7 @@ def test_overview_page_refers_to_existing_paths_and_symbols(page: str) -> None:
     text = (INTERNALS / page).read_text(encoding="utf-8")
     paths = [code for code in INLINE_CODE.findall(text) if PATH.fullmatch(code)]
     assert paths, "the page does not refer to any path"
-    bases = (ROOT, SOURCE, SOURCE / "features")
+    bases = (ROOT, SOURCE, SOURCE / "features", SOURCE / "dynamodb")
     assert [path for path in paths if not any((base / path).exists() for base in bases)] == []
     assert broken_references(text) == []
 
