@@ -598,7 +598,8 @@ class RaftLeader:
         for follower in spare:
             follower.is_deferred = True
         if not was_deferring:
-            self._late_at = now + max(2 * spare[0].link.expected_sync_us(now), HEDGE_MIN_US)
+            spare_us = spare[0].link.expected_sync_us(now)
+            self._late_at = now + max(spare_us + (spare_us >> 1), HEDGE_MIN_US)
             self.groups.on_deferred(self)
         return chosen
 
