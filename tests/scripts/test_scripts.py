@@ -13,6 +13,7 @@ RAFT_TRACES = [path.stem for path in SCRIPTS if path.parent.name == "raft"]
 NEED_FEATURES = (
     "after",
     "atomic",
+    "claim_batches",
     "descriptions",
     "follow",
     "forgetting",

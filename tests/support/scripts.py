@@ -17,6 +17,7 @@ ms, so the traces are the same on every machine. The commands are:
                    [follows=default]   Give this table a consumer of follow().
                    [dynamodb=items]    Create a DynamoDB table.
     item a k | index a                 Put a DynamoDB item through a, or add and backfill an index.
+    begin a k                          Like "item", but run only until a has begun the put.
     table latest lww [ttl=9]           Create another table, whose keys are written latest:k.
     put a k=1 [with X] [as Y] [w=3] [durability=all] [retry]
                                        Put through node a, and run until a has begun the put.
@@ -65,6 +66,7 @@ ms, so the traces are the same on every machine. The commands are:
     lag                                Also trace the probes of the lag monitors from here on.
 """
 
+import re
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
@@ -108,6 +110,8 @@ from kvorum.wire.messages.backup_log import (
 from tests.support.fakes.simulated_dynamodb import SimulatedTable
 
 MILLISECOND = 1_000
+# The end of an index entry's key, which is binary.
+ITEM_DIGEST = re.compile(r"(?<=dynamodb\.claim on Oslo)/.*(?=  \(forwarded\))", re.DOTALL)
 BEGIN_US = 1_500  # The time for a request to reach its node and be started there.
 DELIVER_US = 4_000
 CONNECT_US = 300_000  # The time that nodes are given to connect to each other.
@@ -214,7 +218,7 @@ class Stage:
         if " AntiEntropy: " in line and self._exchange != "shown":
             return
         if not line.endswith("of control") and not line.endswith("of control  (cut)"):
-            self._lines.append(line)
+            self._lines.append(ITEM_DIGEST.sub("", line))
 
     def do(self, command: str) -> None:
         words = command.split()
@@ -425,6 +429,10 @@ class Stage:
 
     def _do_item(self, words: list[str], options: dict[str, str]) -> None:
         self.dynamodb.put(self._member(words[0]), words[1])
+
+    def _do_begin(self, words: list[str], options: dict[str, str]) -> None:
+        self.dynamodb.begin_put(self._member(words[0]), words[1])
+        self._pass(BEGIN_US)
 
     def _do_index(self, words: list[str], options: dict[str, str]) -> None:
         earlier = self.take_lines()

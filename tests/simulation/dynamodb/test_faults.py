@@ -59,6 +59,9 @@ PLANS = {
     mistakes.backfills_without_fences: lambda seed: on_table(
         INDEXED, calm_plan(seed, ["add_index"] + ["job"] * 20, SECOND)
     ),
+    mistakes.writes_its_item_without_waiting_for_the_batch_of_claims: lambda seed: on_table(
+        INDEXED, calm_plan(seed, ["job"] * 60)
+    ),
     mistakes.accepts_writes_that_lack_the_time_to_live: lambda seed: on_table(
         EXPIRING, calm_plan(seed, ["enable_ttl"] + ["issue"] * 20, SECOND)
     ),

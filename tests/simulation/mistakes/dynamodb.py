@@ -54,6 +54,18 @@ def streams_the_changes_of_undecided_transactions(patch):
     patch.setattr(records, "unlocked", lambda value, is_committed: unlocked(value, True))
 
 
+def writes_its_item_without_waiting_for_the_batch_of_claims(patch):
+    def send_in_batch(call, claims):
+        batch = call.api.claim_batches.try_start()
+        if not batch:
+            return [b""] * len(claims)
+        answers = yield from call.try_send_all(claims)
+        call.api.claim_batches.finish(batch)
+        return answers
+
+    patch.setattr(writes, "_send_in_batch", send_in_batch)
+
+
 def releases_no_claims(patch):
     _replace_function(patch, leader_functions.RELEASE_ENTRY, lambda value, _: Changed(value))
 
@@ -121,6 +133,7 @@ MISTAKES = {
     drops_an_item_that_moves_during_a_query: "index",
     needs_the_catalog_for_every_table: "unavailable",
     backfills_without_fences: "index",
+    writes_its_item_without_waiting_for_the_batch_of_claims: "index",
     accepts_writes_that_lack_the_time_to_live: "expiry",
     reports_a_batch_without_progress_as_a_success: "batch",
     expires_an_item_only_after_its_unlock: "expiry",

@@ -5,6 +5,7 @@ from typing import Any
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.dynamodb_sdk import (
+    SCRIPT_TIMEOUT_US,
     CallFailed,
     Sdk,
     definitions,
@@ -52,6 +53,17 @@ class SimulatedTable:
 
     def put(self, member: int, key: str, **more: Any) -> None:
         self.call(member, "PutItem", Item={"id": {"S": key}, "city": {"S": "Oslo"}} | more)
+
+    def begin_put(self, member: int, key: str) -> None:
+        """Like ``put``, but do not wait for the response."""
+        sdk = Sdk(self._world, self._client, SCRIPT_TIMEOUT_US)
+        sdk.members = [member]
+
+        async def put() -> None:
+            item = {"id": {"S": key}, "city": {"S": "Oslo"}}
+            await sdk.call("PutItem", TableName=self.name, Item=item)
+
+        sdk.start(put())
 
     def has(self, member: int, key: str) -> bool:
         return "Item" in self.call(member, "GetItem", Key={"id": {"S": key}})

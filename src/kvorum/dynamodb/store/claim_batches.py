@@ -5,7 +5,7 @@ same event loop iteration share their messages, wake-ups and syncs, and so do th
 them. A write therefore waits while the claims of the previous batch are in flight. A write that
 finds none in flight does not wait.
 
-Only the first claims of a write wait here. At that point it has written nothing, and holds no lock
+Only the claims of a single put wait here. At that point it has written nothing, and holds no lock
 or turn, so the wait is like a later arrival. The wait is limited, because one claim for a partition
 without a leader would otherwise hold up all indexed writes of the node.
 """

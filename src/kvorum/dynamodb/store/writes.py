@@ -165,11 +165,7 @@ def run_writes(
     """
     if any(pending.lock is not None or pending.write.table.indexes for pending in writes):
         call.outlive_connection()
-        expected = _expected_claims(writes)
-        if expected and len(writes) == 1 and writes[0].lock is None and queue is None:
-            yield from _claim_in_batch(call, expected)
-        else:
-            yield from _claim(call, expected)
+        yield from _claim(call, _expected_claims(writes))
     yield from _send(call, [pending for pending in writes if pending.answer is None])
     rounds, is_last_round = 1, False
     rounds_blocked: dict[bytes, int] = {}
@@ -357,14 +353,14 @@ def _is_put(write: ItemWrite) -> bool:
     return write.function in (PUT_ITEM, REPLACE_ITEM)
 
 
-def _claim_in_batch(call: ApiCall, claims: dict[PendingWrite, list[NodeRequest]]) -> Steps[None]:
-    """Like ``_claim``, but send the claims together with those of concurrent calls."""
+def _send_in_batch(call: ApiCall, claims: list[NodeRequest]) -> Steps[list[bytes | Failure | None]]:
+    """Send claims together with those of concurrent calls, and return their results."""
     batches = call.api.claim_batches
     batch = batches.try_start()
     if not batch:
         batch = yield from call.wait_for(batches.wait)
     try:
-        yield from _claim(call, claims)
+        return (yield from call.try_send_all(claims))
     finally:
         batches.finish(batch)
 
@@ -372,7 +368,14 @@ def _claim_in_batch(call: ApiCall, claims: dict[PendingWrite, list[NodeRequest]]
 def _claim(call: ApiCall, claims: dict[PendingWrite, list[NodeRequest]]) -> Steps[None]:
     """Send claims, and fail each write that has not got all of its own."""
     owners = [pending for pending, requests in claims.items() for _ in requests]
-    answers = yield from call.try_send_all([one for each in claims.values() for one in each])
+    if not owners:
+        return
+    all_claims = [one for each in claims.values() for one in each]
+    # An update holds its item's turn, and a transaction its locks, for which others may be waiting.
+    if len(claims) == 1 and owners[0].lock is None and _is_put(owners[0].write):
+        answers = yield from _send_in_batch(call, all_claims)
+    else:
+        answers = yield from call.try_send_all(all_claims)
     for pending, answer in zip(owners, answers, strict=True):
         # "Not found" means that the index was just deleted and needs no entries.
         if isinstance(answer, Failure) and answer.name != RESOURCE_NOT_FOUND:
