@@ -63,6 +63,13 @@ def vote_before_a_crash(stage: Stage) -> None:
     stage.play("power b", "start b 200ms", "add b seats:k 2", "pass 30ms", "heal", "pass 1s")
 
 
+def leader_loses_its_disk_before_the_batch(stage: Stage) -> None:
+    """The follower that a sends new entries to has lost power, and c gets them only in a batch."""
+    begin(stage)
+    stage.play("put a seats:k=1", "pass 3s", "power b", "put a seats:k=2", "pass 8ms")
+    stage.play("wipe a", "start b", "start a", "pass 3s", "get b seats:k", "pass 1s")
+
+
 def candidate_with_a_short_log(stage: Stage) -> None:
     """Node c has missed a write and requests the vote of b, which has the write."""
     mover = begin(stage)
@@ -265,6 +272,15 @@ def follows_leaders_of_older_epochs(patch: Patch) -> None:
     patch.setattr(Elections, "_on_vote", on_vote)
 
 
+def counts_deferred_entries_as_stored(patch: Patch) -> None:
+    original = RaftLeader.replicas_with
+
+    def replicas_with(self: RaftLeader, index: int) -> int:
+        return original(self, index) | sum(one.bit for one in self.followers if one.is_deferred)
+
+    patch.setattr(RaftLeader, "replicas_with", replicas_with)
+
+
 def is_ready_without_a_leader(patch: Patch) -> None:
     patch.setattr(RaftGroups, "is_ready", lambda self, number: True)
 
@@ -277,6 +293,7 @@ RULES: list[tuple[Callable[[Stage], None], Mistake]] = [
     (new_disk_has_only_the_log, votes_before_anti_entropy),
     (read_at_an_isolated_leader, reads_without_confirming_leadership),
     (entry_on_a_minority, applies_uncommitted_entries),
+    (leader_loses_its_disk_before_the_batch, counts_deferred_entries_as_stored),
     (write_during_a_move, commits_without_the_future_owners),
     (previous_owners_miss_the_cutover, commits_without_the_future_owners),
     (leader_misses_a_move, follows_leaders_of_older_epochs),
