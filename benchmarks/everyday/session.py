@@ -56,7 +56,8 @@ def cpu_seconds() -> float:
 class Session:
     """A directory, a range of ports, and the processes that run in them."""
 
-    def __init__(self, folder: Path, records: int) -> None:
+    def __init__(self, folder: Path, records: int, source: Path | None = None) -> None:
+        """``source`` is a directory with a kvorum package to run instead of the installed one."""
         self.folder = folder
         self.records = records
         self.port = _free_ports()
@@ -64,6 +65,8 @@ class Session:
         self.cleanup = ExitStack()
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._environment = os.environ | {"KVORUM_NODES": self.addresses, "PYTHONUNBUFFERED": "1"}
+        if source is not None:
+            self._environment["PYTHONPATH"] = str(source)
 
     @property
     def addresses(self) -> str:
@@ -102,6 +105,9 @@ class Session:
             process.send_signal(signal.SIGTERM)
         for process in processes:
             process.wait()
+
+    def process(self, name: str) -> subprocess.Popen[bytes]:
+        return self._running[name]
 
     def output(self, name: str) -> str:
         return (self.folder / f"{name}.log").read_text(errors="replace")

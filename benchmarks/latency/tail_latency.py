@@ -52,7 +52,7 @@ class Plan(NamedTuple):
 
 
 @contextmanager
-def _client(*arguments: object) -> Iterator[list[Any]]:
+def client_program(*arguments: object) -> Iterator[list[Any]]:
     """Run a program of ``clients.py``. After the block, the list holds its result."""
     command = [sys.executable, str(Path(__file__).with_name("clients.py")), *map(str, arguments)]
     result: list[Any] = []
@@ -84,19 +84,19 @@ class Phases:
         subprocess.run([*command, self._nodes], check=True, stdout=subprocess.DEVNULL)
 
     def bulk(self) -> str:
-        with _client("bulk", self._nodes, self._plan.records) as written:
+        with client_program("bulk", self._nodes, self._plan.records) as written:
             self.began = monotonic()
             self.rest()
         return f"{written[0] / (monotonic() - self.began):.0f} puts/s"
 
     def burst(self) -> str:
         puts = min(self._plan.records, BURST_PUTS)
-        with _client("burst", self._nodes, puts) as failed:
+        with client_program("burst", self._nodes, puts) as failed:
             self.began = monotonic()
         return f"{failed[0]} of {puts} failed"
 
     def scan(self) -> str:
-        with _client("scan", self._cluster.processes["a"].dynamodb) as scanned:
+        with client_program("scan", self._cluster.processes["a"].dynamodb) as scanned:
             self.began = monotonic()
             self.rest()
         return f"{scanned[0] / (monotonic() - self.began):.0f} items/s"
@@ -160,7 +160,7 @@ def measure(
     phases, periods = Phases(cluster, plan, folder), []
     # A DynamoDB client has one address. It gets that of a healthy node, as from a load balancer.
     target = cluster.processes["a"].dynamodb if kind == "dynamodb" else ",".join(cluster.addresses)
-    with _client("steady", kind, target, plan.rate) as samples:
+    with client_program("steady", kind, target, plan.rate) as samples:
         sleep(plan.seconds)  # Raft elects its leaders, and the loaded records are flushed.
         for name in [name for name in PHASES if name in ("rest", *plan.phases)]:
             if name == "scan" and kind != "dynamodb":

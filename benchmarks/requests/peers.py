@@ -123,7 +123,7 @@ def _start_native(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -
 
 
 @contextmanager
-def _start_other(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
+def start_other(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
     store = STORES[name]
     core, load_core = cores
     with ExitStack() as stack:
@@ -189,7 +189,7 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
             console.log(f"starting {name}")
             store_folder = folder / str(number)
             store_folder.mkdir()
-            start = _start_other if name in STORES else _start_native
+            start = start_other if name in STORES else _start_native
             try:
                 running[name] = stack.enter_context(
                     start(name, plan, (cores[0], cores[-1]), store_folder)
