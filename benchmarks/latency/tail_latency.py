@@ -22,7 +22,7 @@ from benchmarks.harness.clusters import NODES, ClusterFailed, local_topology
 from benchmarks.harness.options import IsCompiled, Results, Seconds
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.latency.clients import FAILED, VALUE
-from benchmarks.latency.overload import goodput
+from benchmarks.latency.overload import goodput, raise_load
 from benchmarks.maintenance.upkeep import LOST, NEW, back_up, has_joined
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.client.net.addresses import Address
@@ -105,10 +105,14 @@ class Phases:
         addresses, seconds = self._cluster.addresses, self._plan.seconds
         with kvorum.connect(addresses) as client:
             (table_id,) = [table.table_id for table in client.tables() if table.name == "bulk"]
-        capacity = goodput(addresses, table_id, 0, seconds / 3)
-        self.began = monotonic()
-        served = goodput(addresses, table_id, 2 * capacity, seconds)
-        return f"{served / capacity:.0%} of {capacity:.0f}/s"
+
+        def offer(rate: float) -> float:
+            self.began = monotonic()  # The row shows the latencies during the last step.
+            return goodput(addresses, table_id, rate, seconds)
+
+        steps = raise_load(offer)
+        capacity = max(step.served for step in steps)
+        return f"{steps[-1].served / capacity:.0%} of {capacity:.0f}/s"
 
     def freeze(self) -> None:
         self._pause(self._plan.seconds / 2, self._plan.seconds / 2)
