@@ -25,26 +25,14 @@ COMMON_OPTIONS: Final = (
 # Commands that measure or test kvorum itself. Their options are listed only in their help.
 TOOLS: Final = ("simulate", "evaluate", "bench", "bench-engine")
 
-# Examples for the commands whose usage is not obvious from their heading.
+# Examples for the commands whose usage is neither obvious nor shown on another page.
 EXAMPLES: Final = {
     "kvorum up": "kvorum up --nodes 5 --engine rocksdb",
-    "kvorum init": "kvorum init topology.json --node a=10.0.0.1:7401 --node b=10.0.0.2:7401",
-    "kvorum serve": "kvorum serve --name a --topology topology.json --data /var/lib/kvorum/a",
-    "kvorum plan": "kvorum plan --join d=10.0.0.4:7401",
     "kvorum get": "kvorum get alice --table carts",
     "kvorum put": "kvorum put alice book --ttl 3600\nkvorum put alice --file picture.png",
     "kvorum add": "kvorum add alice book=2 --table carts\nkvorum add alice vip new --table tags",
     "kvorum delete": "kvorum delete alice\nkvorum delete alice book --table carts",
     "kvorum range": "kvorum range sensor-7 --from 2026-11 --reverse --limit 10",
-    "kvorum export": "kvorum export carts.jsonl --table carts",
-    "kvorum import": "kvorum import stock.csv --key sku",
-    "kvorum backup": "kvorum backup /backup --require-complete",
-    "kvorum restore": 'kvorum restore /backup --at "2026-12-20 10:14" --table carts --as carts-old',
-    "kvorum table create": "kvorum table create sessions --resolution map --ttl 1800",
-    "kvorum table set": "kvorum table set orders --limit 500/s --limit 5MB/s",
-    "kvorum user add": 'kvorum user add shop --write "cart*" --read products',
-    "kvorum aside list": "kvorum aside list --node c",
-    "kvorum migrate-engine": "kvorum migrate-engine data/a --to rocksdb",
 }
 
 # The order of commands on the page, with the most common first. Unlisted commands come last.
@@ -107,6 +95,24 @@ are shown in parentheses.
 """
 
 
+# Settings that an operator hardly ever changes. The page lists only their names and defaults.
+TUNING_SETTINGS: Final = (
+    "background_share_min_percent", "background_share_moves_percent",
+    "background_share_idle_percent", "batch_bytes_max", "consumer_notes_max",
+    "exchange_interval_ms", "gossip_bytes_max", "indirect_probes", "large_bytes",
+    "mesh_members_max", "peer_dead_timeout_ms", "probe_interval_ms", "probe_timeout_ms",
+    "push_pull_interval_ms", "reap_interval_ms", "reconnect_first_ms", "reconnect_last_ms",
+    "remembered_puts_max", "suspicion_factor", "suspicion_max_factor",
+)  # fmt: skip
+
+TUNING_HEAD: Final = """\
+## Internal tuning
+
+You should not need to change these settings of the failure detector, the connections between nodes
+and background work. `kvorum settings` describes them.
+"""
+
+
 def pages() -> dict[str, str]:
     """Return the text of every generated page, by file name."""
     return {"cli.md": cli_page(), "settings.md": settings_page(), "metrics.md": metrics_page()}
@@ -156,13 +162,21 @@ def _option_syntax(option: Parameter) -> str:
 
 def settings_page() -> str:
     defaults = config.NodeConfig()
+
+    def with_default(name: str) -> str:
+        default = getattr(defaults, name)
+        return f"`{name}` ({default or 'not set':{'_' if default else ''}})"
+
     parts = [GENERATED_NOTICE, SETTINGS_HEAD]
     for heading, section in config.SECTIONS.items():
         parts.append(f"## {heading}\n")
-        for name, meaning in section.items():
-            default = getattr(defaults, name)
-            parts.append(f"- `{name}` ({default or 'not set':{'_' if default else ''}}): {meaning}")
+        parts += [
+            f"- {with_default(name)}: {meaning}"
+            for name, meaning in section.items()
+            if name not in TUNING_SETTINGS
+        ]
         parts[-1] += "\n"
+    parts += [TUNING_HEAD, fill(", ".join(map(with_default, TUNING_SETTINGS)), 100) + "\n"]
     return "\n".join([*parts, TABLE_SETTINGS_HEAD, *map(_table_setting, OPTIONS), ""])
 
 
@@ -192,8 +206,7 @@ def _table_setting(name: str) -> str:
 METRICS_HEAD: Final = """\
 # Metrics
 
-Each node serves Prometheus metrics at `GET /metrics` on its administration port
-(`kvorum serve --admin`). [Monitoring](../operate/monitor.md) explains which ones to watch first.
+This page lists the metrics that each node [serves to Prometheus](../operate/monitor.md#prometheus).
 
 A node counts only its own work since it started, so sum a counter over all nodes to get the total
 for the cluster. Labels are shown in braces.
@@ -204,6 +217,25 @@ the Prometheus client library.
 
 KINDS_OF_METRICS: Final = {"histogram": "Histograms", "gauge": "Gauges", "counter": "Counters"}
 
+# Metrics that show a node's internal state, or whose names say it all. The page only names them.
+DIAGNOSTIC_METRICS: Final = (
+    "background_latency_seconds", "background_share_ratio", "background_work_total",
+    "deletes_noted", "incarnation", "leaves_stale", "local_health", "log_durable_entries_total",
+    "log_entries_total", "partitions_filled", "partitions_not_ready", "partitions_unlisted",
+    "peer_believed_seconds", "peer_clock_offset_seconds", "peer_equal_seconds", "peer_hint_bytes",
+    "peer_hints", "peer_hints_waiting_seconds", "peer_incarnation", "peer_missed_writes",
+    "peer_partitions_uncompared", "peer_queued_bytes", "peer_silent", "topology_epoch",
+    "clean_start", "engine_records", "engine_reusable_bytes", "engine_used_bytes", "partitions",
+    "partitions_owned", "peer_connected", "requests_in_flight", "store_starts", "tables",
+    "uptime_seconds",
+)  # fmt: skip
+
+DIAGNOSTIC_HEAD: Final = """\
+## Further metrics
+
+The `HELP` lines of `/metrics` explain these metrics, most of which show a node's internal state.
+"""
+
 COUNTED: Final = """\
 `kvorum status --counters` shows and explains the following counters. They also appear in `/metrics`
 with a prefix and a suffix: for example, `puts` is exported as `kvorum_puts_total`.
@@ -212,14 +244,20 @@ with a prefix and a suffix: for example, `puts` is exported as `kvorum_puts_tota
 
 def metrics_page() -> str:
     parts = [GENERATED_NOTICE, METRICS_HEAD]
-    counted = {f"{metrics.PREFIX}{name}_total" for name in MEANINGS}
+    series = {
+        metric.name: f"`{metric.name}{{{','.join(metric.labels)}}}`".replace("{}", "")
+        for metric in metrics.describe()
+    }
+    diagnostic = [metrics.PREFIX + name for name in sorted(DIAGNOSTIC_METRICS)]
+    only_named = {*diagnostic, *(f"{metrics.PREFIX}{name}_total" for name in MEANINGS)}
     for kind, heading in KINDS_OF_METRICS.items():
         rows = [
-            f"- `{metric.name}{{{','.join(metric.labels)}}}`: {metric.meaning}".replace("{}", "")
+            f"- {series[metric.name]}: {metric.meaning}"
             for metric in metrics.describe()
-            if metric.kind == kind and metric.name not in counted
+            if metric.kind == kind and metric.name not in only_named
         ]
         parts += [f"## {heading}\n", "\n".join(rows) + "\n"]
+    parts += [DIAGNOSTIC_HEAD, fill(", ".join(series[name] for name in diagnostic), 100) + "\n"]
     names = ", ".join(f"`{name}`" for name in MEANINGS)
     return "\n".join([*parts, COUNTED, fill(names, 100) + "\n"])
 

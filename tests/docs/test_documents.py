@@ -216,7 +216,6 @@ class Shell:
 # The pages of the manual whose code blocks are run, with the minimum number of blocks.
 PAGES_WITH_BLOCKS = {
     "docs/tutorial.md": 15,
-    "docs/concepts.md": 6,
     "docs/data.md": 11,
     "docs/changes.md": 3,
     "docs/triggers.md": 8,

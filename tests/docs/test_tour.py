@@ -119,9 +119,10 @@ def test_quoted_traces_appear_in_the_golden_scripts() -> None:
 
 
 @pytest.mark.pure
-def test_feature_page_lists_every_method_of_the_feature_interface() -> None:
-    listed = re.findall(r"^\| `(\w+)` \|", text_of("feature.md"), re.M)
-    assert listed == [name for name in vars(Feature) if not name.startswith("_")]
+def test_every_method_of_the_feature_interface_has_the_docstring_that_the_tour_promises() -> None:
+    methods = {name: method for name, method in vars(Feature).items() if not name.startswith("_")}
+    assert "on_topology" in methods
+    assert [name for name, method in methods.items() if not method.__doc__] == []
 
 
 def test_architecture_page_lists_every_feature() -> None:

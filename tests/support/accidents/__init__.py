@@ -12,8 +12,24 @@ by what a client has seen:
 - ``early deletion``: A node deletes its old files only when it has their records again, or has no
   room for both. It never deletes archived files.
 
-Some seeds stress the repair of damaged files instead: they damage up to three disks, crash the
-process between file operations, and stall refills for longer than every timeout.
+Three seeds in ten stress the repair of damaged files instead: they damage up to three disks, crash
+the process between file operations, and stall refills for longer than every timeout.
+
+These are the reactions, and what each waits for so that it does no harm:
+
+- Refill of a damaged node: All other owners have compared their records with it, and synced them.
+- Replacement of files that cannot be opened: Each partition has another complete replica. The files
+  are kept unless all owners had caught up.
+- Copying a corrupt row again: Nothing, because it discards no intact row.
+- Handover of leadership by a hung disk: A majority of the other owners has just finished a sync.
+- Leaving a Raft log to others for lack of space: The other owners have a majority.
+- Replacement of a dead node: The new owners have the data. At most one old owner is left behind.
+- Pause of a move for space: Nothing, because the old owners keep serving.
+- Discarding stored changes: The limit is reached, which another program's files do not lower.
+- Clock correction: A majority of the region's clocks agrees.
+
+Evicting hints and connections, and forgetting dead nodes, are reactions too. The ordinary seeds and
+``--forgetting`` cover them, apart from connections.
 
 ``python -m tests.support.accidents --seeds 1000`` runs fresh seeds, and ``--seed N`` traces one.
 """

@@ -116,7 +116,9 @@ class CopyAnswer(Message, tag=97):
 class RestoreQuery(Message, tag=98):
     """Client to owner: merges whole records of one partition into a table, on all owners.
 
-    The response is ``RestoreAnswer``. Send it only to nodes that announce it in ``Welcome``.
+    The response is ``RestoreAnswer``. Send it only to nodes that announce it in ``Welcome``. It can
+    have up to 128 rows, with 48 KiB in all. It needs the admin right for the table, and counts as
+    one request for rate limits.
     """
 
     request: int
