@@ -19,6 +19,7 @@ import kvorum
 from tests.compatibility.make import extract
 from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.fakes.dynamodb import index, table
+from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.runbooks import (
     EU,
     NEW,
@@ -145,6 +146,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
         arn = create_streamed_table(dynamodb)
         site.run(backup_service)
         restorable_time(site)
+        bystanders = Bystanders(site, has_backup=False)
         site.follow(UPGRADE, "Prepare", skipping=[2])  # Both releases are already installed.
         with writes_survive(site, EU, EU) as keys, writing_items(writers) as ids:
             assert upgraded_nodes(site) == set()
@@ -161,6 +163,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
             stop_backup()
             site.follow(UPGRADE, "Roll back", machines=[0])
             assert upgraded_nodes(site) == set("bc")
+        bystanders.check()
         stored = stored_ids(dynamodb)
         paused.read_until(stored)
         assert set(ids) <= set(stored)
@@ -215,9 +218,21 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
             "the write does not reach us",
             TIMEOUT_SECONDS,
         )
+    bystanders = Bystanders(site)
+    bystanders.check()
+    site.run("kvorum user add former --read seats")
+    site.kill(*"def")
+    site.run("kvorum user remove former")
     site.kill(*"abc")
+    site.start(*"def")
 
-    site.follow(FAILOVER, "Fail over to another region")
+    def remove_user_again() -> None:
+        assert "former" in site.outputs[-1]
+        site.run("kvorum user remove former")
+
+    by_hand = {6: remove_user_again, 7: lambda: bystanders.configure(anew=True)}
+    site.follow(FAILOVER, "Fail over to another region", by_hand=by_hand)
+    bystanders.check(US)
     assert regions(site) == {"us": ("primary", "def")}
     with site.connect(US) as client:
         assert client.table("seats").get("12A").value == b"ann"
@@ -232,13 +247,17 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
     salvaged = (site.folder / "seats-eu.jsonl").read_text().splitlines()
     assert [json.loads(line)["key"] for line in salvaged] == ["12A"]
 
-    site.follow(FAILOVER, "Fail back")
+    def move_clients_back() -> None:
+        site.run(f"export KVORUM_NODES={EU} KVORUM_REGION=eu")
+        bystanders.configure()
+
+    site.follow(FAILOVER, "Fail back", by_hand={5: move_clients_back})
     assert regions(site) == {"eu": ("primary", "ghi"), "us": ("secondary", "def")}
 
     # The new nodes in eu can serve both writes without us.
     site.kill(*"def")
-    site.run(f"export KVORUM_NODES={EU} KVORUM_REGION=eu")
     site.follow(FAILOVER, "Remove a lost secondary region")
+    bystanders.check()
     assert regions(site) == {"eu": ("primary", "ghi")}
     with site.connect(EU) as client:
         assert client.table("seats").get("12A").value == b"ann"
@@ -249,12 +268,14 @@ def test_move_to_another_data_center_loses_no_write(site: Site) -> None:
     site.create_cluster(three_nodes("abc", 0, ",zone=north"))
     site.run(WAIT_UNTIL_HEALTHY)
     back_up(site)  # The runbook says that the folder remains usable.
+    bystanders = Bystanders(site)
     with writes_survive(site, EU, US):
         site.follow("regions.md", "Add a region")
         assert regions(site) == {"home": ("primary", "abc"), "us": ("secondary", "def")}
-        site.follow("regions.md", "Move to another data center")
+        site.follow("regions.md", "Move to another data center", by_hand={4: bystanders.configure})
         assert [site.nodes[name].wait() for name in "abc"] == [0, 0, 0]
     assert regions(site) == {"us": ("primary", "def")}
+    bystanders.check(US)
 
 
 def test_primary_region_is_refilled_and_then_serves_all_data_alone(site: Site) -> None:
@@ -276,16 +297,21 @@ def test_primary_region_is_refilled_and_then_serves_all_data_alone(site: Site) -
             client.table(name).put("12A", b"ann")
     with site.connect(US) as client:
         wait_until(lambda: is_replicated(client), "the writes do not reach us", TIMEOUT_SECONDS)
+    bystanders = Bystanders(site)
+    bystanders.check()
     site.kill(*"abc")
     site.run("rm -r /var/lib/kvorum/[abc] /etc/kvorum/topology.json")
 
-    site.follow(FAILOVER, "Refill a region that lost its disks")
+    by_hand = {5: lambda: bystanders.restart_trigger(anew=True)}
+    site.follow(FAILOVER, "Refill a region that lost its disks", by_hand=by_hand)
     assert regions(site) == {"eu": ("primary", "abc"), "us": ("secondary", "def")}
+    bystanders.check()
 
     with writes_survive(site, EU, EU):
         site.follow("regions.md", "Remove a region")
         assert [site.nodes[name].wait() for name in "def"] == [0, 0, 0]
     assert regions(site) == {"eu": ("primary", "abc")}
+    bystanders.check()
     with site.connect(EU) as client:
         assert [client.table(name).get("12A").value for name in TABLES] == [b"ann", b"ann"]
 
@@ -297,6 +323,7 @@ def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
 
     start_single_node(site)
     url = add_user(site, "--read orders")
+    bystanders = Bystanders(site, has_backup=False)
     with site.connect(EU) as client:
         client.create_table("orders")
         client.table("orders").put_many([("order-7", b"book"), ("order-8", b"pen")])
@@ -311,9 +338,16 @@ def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
     assert orders(EU) == {b"order-7": b"book", b"order-8": b"two pens"}
     site.follow(RESTORE, "Recover from a wrong time to live")
 
+    bystanders.check()
+
     site.kill("a")
     site.create_cluster(three_nodes("xyz", 2))
-    site.follow(RESTORE, "Restore a cluster", good_time, by_hand={1: lambda: site.stop("backup")})
+    by_hand = {
+        1: lambda: (site.stop("backup"), bystanders.stop()),
+        7: lambda: bystanders.configure(anew=True),
+    }
+    site.follow(RESTORE, "Restore a cluster", good_time, by_hand=by_hand)
+    bystanders.check(NEW)
     restorable_time(site, NEW)
     assert orders(NEW) == {b"order-7": b"book", b"order-8": b"pen"}
     moved_url = f"kvorum://{url['name']}:{url['secret']}@{NEW}/{url['query']}"

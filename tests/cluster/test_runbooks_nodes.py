@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.wire.messages import StatusAnswer
+from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.runbooks import (
     TABLES,
     TIMEOUT_SECONDS,
@@ -85,6 +86,7 @@ def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site
     site.run(WAIT_UNTIL_HEALTHY)
     write_keys(site)
     first = status(site, "a")
+    bystanders = Bystanders(site)
 
     with writes_survive(site, C, C):
         site.follow(CLUSTER, "Restart a node", machines=[0])
@@ -117,14 +119,18 @@ def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site
         site.run(WAIT_UNTIL_HEALTHY)
         assert members(site) == set("acd")
         wait_until_stored(site, "acd")
+    bystanders.check(C)
 
 
 def test_cluster_grows_again_after_most_voters_are_lost(site: Site) -> None:
     site.create_cluster(three_nodes("abc", 0, ",zone=north"))
     site.run(WAIT_UNTIL_HEALTHY)
     write_keys(site)
+    bystanders = Bystanders(site)
+    bystanders.check()
 
-    site.follow(CLUSTER, "When most voters are lost", by_hand={1: lambda: site.kill("a", "b")})
+    by_hand = {1: lambda: site.kill("a", "b"), 4: lambda: bystanders.restart_trigger(anew=True)}
+    site.follow(CLUSTER, "When most voters are lost", by_hand=by_hand)
     assert voters(site) == {"c"}
 
     # The nodes d and e take over the machines of a and b.
@@ -135,6 +141,7 @@ def test_cluster_grows_again_after_most_voters_are_lost(site: Site) -> None:
     with writes_survive(site, C, C):
         wait_until(lambda: voters(site) == set("cde"), "voters are missing", TIMEOUT_SECONDS)
         wait_until_stored(site, "cde")
+    bystanders.check(C)
 
 
 def test_record_that_was_set_aside_is_restored_and_reaches_scheduled_backup(site: Site) -> None:
@@ -163,6 +170,7 @@ def test_record_that_was_set_aside_is_restored_and_reaches_scheduled_backup(site
     site.run(WAIT_UNTIL_HEALTHY)
     assert status(site, "c").records_aside == 2
 
+    bystanders = Bystanders(site, has_backup=False)
     site.follow("failures.md", "Copies that were set aside")
     exported = (site.folder / "aside.jsonl").read_text().splitlines()
     assert {json.loads(line)["key"]["text"] for line in exported} == {"alice", "bob"}
@@ -173,3 +181,4 @@ def test_record_that_was_set_aside_is_restored_and_reaches_scheduled_backup(site
     assert site.nodes["backup"].poll() is None
     site.run("kvorum restore /backup --table carts --as restored")
     assert carts("restored") == {b"alice": b"book"}
+    bystanders.check()

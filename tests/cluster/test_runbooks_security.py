@@ -3,7 +3,9 @@
 ``test_tls_migration.py`` checks what running clients experience during these procedures.
 """
 
+import json
 import re
+import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -16,6 +18,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import kvorum
+from kvorum.server.tls.node_identity import CLIENT_CHECK_SECONDS
+from tests.compatibility.make import extract
+from tests.compatibility.release_order import SUPPORTED
+from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.runbooks import (
     EU,
     TIMEOUT_SECONDS,
@@ -26,11 +32,13 @@ from tests.support.processes.runbooks import (
 )
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 SECURITY = "security.md"
 TURN_ON = "Turn on TLS in a running cluster"
 TURN_OFF = "Turn off TLS"
+ROTATE = "Rotate or lose the file"
+SHOP_URL = r"^kvorum://shop\.\S+"
 ADD_USER = "kvorum user add shop --write default --monitor"
 
 
@@ -43,8 +51,8 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 def newest_url(site: Site) -> str:
-    """Return the last connection URL that a command has printed."""
-    return str(re.findall(r"^kvorum://\S+", "\n".join(site.outputs), re.MULTILINE)[-1])
+    """Return the last connection URL of the user shop that a command has printed."""
+    return str(re.findall(SHOP_URL, "\n".join(site.outputs), re.MULTILINE)[-1])
 
 
 def read(nodes: str) -> bytes | None:
@@ -74,16 +82,36 @@ def rolling_restart(site: Site, heading: str, step: int) -> Callable[[], None]:
     return restart
 
 
-def wait_until_all_connections_use_tls(site: Site) -> None:
-    site.run("kvorum secure ca > ca.pem")
-    user = newest_url(site).removeprefix("kvorum://").partition("@")[0]
-    urls = " ".join(f"https://127.0.0.1:{site.spare_port + offset}/metrics" for offset in range(3))
-    command = f"curl --fail --noproxy '*' --cacert ca.pem --user {user} {urls}"
-    wait_until(
-        lambda: site.run(command).splitlines().count("kvorum_plain_connections 0.0") == 3,
-        "plaintext connections remain",
-        TIMEOUT_SECONDS,
-    )
+def counted(site: Site, kind: str) -> float:
+    """Return the sum of a counter of forgotten clients, scraped with the shell's kind of login."""
+    scheme, login = "http", ""
+    if site.run("echo $KVORUM_SECURE").strip():
+        site.run("kvorum secure ca > ca.pem")
+        user = newest_url(site).removeprefix("kvorum://").partition("@")[0]
+        scheme, login = "https", f"--cacert ca.pem --user {user}"
+    urls = " ".join(f"{scheme}://127.0.0.1:{site.spare_port + each}/metrics" for each in range(3))
+    metrics = site.run(f"curl --fail --noproxy '*' {login} {urls}")
+    values = re.findall(rf"^kvorum_{kind}_clients_total (.*)", metrics, re.MULTILINE)
+    assert len(values) == 3
+    return sum(map(float, values))
+
+
+def check_for_forgotten_clients(
+    site: Site, kind: str, forgotten: Callable[[], object], bystanders: Bystanders
+) -> None:
+    """Check that the counter stands still with updated clients, but shows a single short visit."""
+
+    def stands_still() -> bool:
+        before = counted(site, kind)
+        bystanders.run_job()
+        time.sleep(CLIENT_CHECK_SECONDS + 1)
+        return counted(site, kind) == before
+
+    # A node's own client keeps its connections for up to two minutes.
+    wait_until(stands_still, f"the nodes still count {kind} clients", 2 * TIMEOUT_SECONDS)
+    before = counted(site, kind)
+    forgotten()
+    assert counted(site, kind) > before
 
 
 def reload_cluster_file(site: Site) -> None:
@@ -109,6 +137,11 @@ def test_tls_is_turned_on_then_key_and_ca_are_replaced_then_tls_is_turned_off(si
     with site.connect(EU) as client:
         client.table("default").put("alice", b"book")
     addresses = site.run("echo $KVORUM_NODES").strip()
+    bystanders = Bystanders(site)
+    bystanders.check()
+
+    def check(kind: str, forgotten: str) -> Callable[[], None]:
+        return lambda: check_for_forgotten_clients(site, kind, lambda: read(forgotten), bystanders)
 
     site.follow(
         SECURITY,
@@ -116,36 +149,103 @@ def test_tls_is_turned_on_then_key_and_ca_are_replaced_then_tls_is_turned_off(si
         by_hand={
             1: site.copy_cluster_file,
             2: rolling_restart(site, TURN_ON, 2),
-            3: lambda: site.run(ADD_USER),
-            4: lambda: wait_until_all_connections_use_tls(site),
+            3: lambda: (site.run(ADD_USER), bystanders.configure()),
+            4: check("plain", addresses),
             5: rolling_restart(site, TURN_ON, 5),
         },
     )
     first_url = newest_url(site)
     assert read(first_url) == b"book"
     assert is_refused(addresses)
+    bystanders.check()
 
-    site.follow(SECURITY, "Replace a user's key", by_hand={2: lambda: read(first_url)})
+    site.follow(SECURITY, "Replace a user's key", by_hand={2: check("old_key", first_url)})
     second_url = newest_url(site)
     wait_until(lambda: is_refused(first_url), "the old key remains valid", TIMEOUT_SECONDS)
     assert read(second_url) == b"book"
 
+    def replace_keys() -> None:
+        bystanders.replace_key()
+        before = counted(site, "old_key")
+        wait_until(
+            lambda: counted(site, "old_key") > before and is_logged(site, "old_key", "cluster.pem"),
+            "the backup service, which has the old file, is not reported",
+            TIMEOUT_SECONDS,
+        )
+        bystanders.restart_backup()  # This belongs to step 2, but was forgotten.
+        check("old_key", second_url)()
+
     site.follow(
         SECURITY,
-        "Rotate or lose the file",
+        ROTATE,
+        {"--end 1": "--end 2"},
         by_hand={
             2: lambda: reload_cluster_file(site),
-            3: lambda: read(second_url),  # The old CA is valid until the last step.
-            5: lambda: reload_cluster_file(site),
+            3: replace_keys,
+            4: lambda: site.run("kvorum user key jobs --end 1"),
+            6: lambda: reload_cluster_file(site),
         },
     )
     assert read(newest_url(site)) == b"book"
     assert is_refused(second_url)
+    users = json.loads(site.run("kvorum user list --json"))
+    assert {user["name"]: user["keys"] for user in users} == {"jobs": [2], "shop": [3]}
+    bystanders.check()
 
-    restarts = {step: rolling_restart(site, TURN_OFF, step) for step in (1, 3)}
-    site.follow(SECURITY, TURN_OFF, by_hand=restarts)
+    restarts = {step: rolling_restart(site, TURN_OFF, step) for step in (1, 4)}
+    changes = {2: bystanders.configure, 3: check("tls", newest_url(site))}
+    site.follow(SECURITY, TURN_OFF, by_hand=restarts | changes)
     assert read(addresses) == b"book"
     assert is_refused(newest_url(site))
+    bystanders.check()
+
+
+def is_logged(site: Site, *words: str) -> bool:
+    lines = (line for name in "abc" for line in site.log(name).read_text().splitlines())
+    return any(all(word in line for word in words) for line in lines)
+
+
+def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_working(
+    tmp_path: Path,
+) -> None:
+    (release,) = (each for each in SUPPORTED if each.name == "0.4.0")
+    extract(release / "source.tar.xz", tmp_path / "old")
+    old = "/opt/kvorum-old/bin/kvorum"
+
+    def check_clients() -> None:
+        """The commands of both releases log in with the current file, and with a URL."""
+        for program in (old, "/opt/kvorum-0.4.0/bin/kvorum"):
+            for login in ("", f"KVORUM_SECURE= KVORUM_NODES='{newest_url(site)}'"):
+                assert site.run(f"{login} {program} get alice").strip() == "book"
+
+    def is_refused_a_key(command: str) -> bool:
+        return "old credentials" in site.run(f"! {command} user add spare --admin '*' 2>&1")
+
+    with Site(tmp_path) as site:
+        site.install("old", tmp_path / "old")
+        site.install("0.4.0")
+        site.create_cluster(three_nodes("abc", 0))
+        site.run(WAIT_UNTIL_HEALTHY)
+        for command in ("kvorum put alice book", ADD_USER):
+            site.run(command)
+        site.run("cp -p $KVORUM_SECURE cluster.pem && cp -p cluster.pem stolen.pem")
+        first_url = newest_url(site)
+        reload = {step: lambda: reload_cluster_file(site) for step in (2, 6)}
+        site.follow(SECURITY, ROTATE, by_hand=reload, skipping=range(3, 8))
+        check_clients()
+
+        site.run("export PATH=/opt/kvorum-0.4.0/bin:$PATH")
+        for machine in range(3):
+            site.follow("upgrade.md", "Upgrade each node", machines=[machine])
+            check_clients()
+        assert is_refused_a_key("KVORUM_SECURE=stolen.pem kvorum")
+        assert is_refused_a_key(old), "it logs in with the old secret, like a thief"
+
+        checks = dict.fromkeys((3, 5), check_clients)
+        site.follow(SECURITY, ROTATE, by_hand=reload | checks, skipping=[1, 2])
+        check_clients()
+        assert is_refused(first_url)
+        site.run("! KVORUM_SECURE=stolen.pem kvorum get alice")
 
 
 def test_cluster_runs_with_certificates_from_an_external_ca(site: Site) -> None:
@@ -186,5 +286,6 @@ def test_cluster_runs_with_certificates_from_an_external_ca(site: Site) -> None:
     site.run(ADD_USER)
     with site.connect(EU) as client:
         client.table("default").put("alice", b"book")
+    Bystanders(site).check()
     wait_until(lambda: not is_refused(newest_url(site)), "the user is unknown", TIMEOUT_SECONDS)
     assert read(newest_url(site)) == b"book"

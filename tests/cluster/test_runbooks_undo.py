@@ -13,6 +13,7 @@ import pytest
 
 import kvorum
 from kvorum.backup.repository import now_in_utc
+from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.cluster import KVORUM, running_cluster
 from tests.support.processes.runbooks import EU, Site, restorable_time
 from tests.support.undo import Incident
@@ -55,6 +56,7 @@ def test_one_undo_repairs_exactly_the_damaged_records_while_writes_continue(tmp_
             orders = client.table("orders")
             orders.put_many(expected)
             site.run("kvorum backup /backup --continuous")
+            bystanders = Bystanders(site, has_backup=False)
             with application(orders, expected):
                 since = restorable_time(site)
                 orders.delete_many(keys[:DAMAGED])
@@ -67,6 +69,7 @@ def test_one_undo_repairs_exactly_the_damaged_records_while_writes_continue(tmp_
                 times = {"2026-12-20 14:31:59": since, "2026-12-20 14:40:00": until}
                 site.follow("restore.md", "Find the moment")
                 site.follow("restore.md", "Undo a bad write", times)
+            bystanders.check()
             found = {key.decode(): record.value for key, record in orders.items()}
     assert found.items() ^ expected.items() == set()
     *lines, counts = map(json.loads, (tmp_path / "undo.jsonl").read_text().splitlines())

@@ -24,6 +24,7 @@ from kvorum.model.cluster.machines import machines_of
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.tables import is_internal
 from kvorum.protocol.background_scheduler import FULL_SHARE
+from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
@@ -454,6 +455,19 @@ def _disk_available(scrape: Scrape) -> float | None:
     return None if free is None else free + scrape.status.reusable_bytes
 
 
+def _plain_connections(scrape: Scrape) -> float:
+    security = scrape.node.security
+    return len(security.plain_connections) if security else 0
+
+
+def _noted_clients(kind: str) -> Callable[[Scrape], Samples]:
+    def read(scrape: Scrape) -> float:
+        security = scrape.node.security
+        return security.access.clients.counts[kind] if security else 0
+
+    return _unlabeled(read)
+
+
 COMPUTED: Final = (
     MetricDefinition(
         "node_info",
@@ -527,7 +541,28 @@ COMPUTED: Final = (
         "gauge",
         (),
         "open connections that do not use TLS although the node was started with `--secure`",
-        _unlabeled(lambda seen: seen.node.security.plain_count if seen.node.security else 0),
+        _unlabeled(_plain_connections),
+    ),
+    MetricDefinition(
+        "plain_clients_total",
+        "counter",
+        (),
+        "rises while clients without TLS or credentials use a node that has `--secure`",
+        _noted_clients(PLAIN_CLIENT),
+    ),
+    MetricDefinition(
+        "tls_clients_total",
+        "counter",
+        (),
+        "rises while clients with TLS use a node that has `--allow-insecure-network`",
+        _noted_clients(TLS_CLIENT),
+    ),
+    MetricDefinition(
+        "old_key_clients_total",
+        "counter",
+        (),
+        "rises while clients use a key or a cluster file that is being replaced",
+        _noted_clients(OLD_KEY),
     ),
     MetricDefinition(
         "certificate_ends_seconds",

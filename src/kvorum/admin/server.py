@@ -40,6 +40,7 @@ from kvorum.protocol.internal_errors import (
 )
 from kvorum.protocol.request_handlers import ANY_USER, RequiredRight
 from kvorum.server.process import RunningNode
+from kvorum.wire.messages.handshake import ADMIN_PORT_SOFTWARE
 
 CONNECTIONS_MAX: Final = 200
 # The path of the health checks. It needs no authentication, because orchestrators and load
@@ -97,7 +98,7 @@ class AdminPort(HttpServer):
         super().__init__(node.driver, node.config, is_loopback(address.host))
         self.connections_max = CONNECTIONS_MAX
         core = node.driver.node
-        software = f"{core.software} admin of {core.name}"
+        software = f"{core.software}{ADMIN_PORT_SOFTWARE}{core.name}"
         self._cluster = cluster or Cluster(node.member.address, software, node.security)
         members = core.ring.topology.members
         self._names = known_names([address.host, *(member.host for member in members)])

@@ -74,12 +74,10 @@ class DynamoExchange(HttpExchange, ApiClient):
         access, connection = self._api.access, self.connection
         # While a cluster is being switched to TLS, its nodes also accept unencrypted requests, and
         # do not authenticate those requests.
-        if (
-            access is not None
-            and connection.proven_name() is not None
-            and (b"authorization" in self._headers or access.is_required)
-        ):
-            yield from self._authenticate(call, access)
+        if access is not None and connection.proven_name() is not None:
+            if b"authorization" in self._headers or access.is_required:
+                yield from self._authenticate(call, access)
+            access.note_client(call.caller, connection.peer_name())
         encoding = self._headers.get(b"content-encoding", b"identity").lower()
         if encoding != b"identity":
             try:

@@ -38,6 +38,8 @@ def admit(
     if header is None:
         if encrypted and access.is_required:
             raise HttpProblem("login_required", NO_LOGIN)
+        if encrypted:
+            access.note_client(None, connection.peer_name())
         return None
     if not encrypted:
         raise HttpProblem(
@@ -52,6 +54,7 @@ def admit(
         raise HttpProblem("overloaded", str(error)) from None
     if caller is None:
         raise HttpProblem("login_required", WRONG_LOGIN)
+    access.note_client(caller, caller.peer)
     connection.tenant = user_tenant(caller.user)
     check(access, caller, need, limits)
     return caller

@@ -185,6 +185,10 @@ class Site:
         for name in names:
             self._wait_until_listening(name, self._addresses[name])
 
+    def start_program(self, name: str, command: str) -> None:
+        """Start a client that keeps running. ``nodes`` and ``log`` have it under this name."""
+        self._spawn(name, self._localize(command))
+
     def stop(self, name: str) -> None:
         """Stop a service cleanly, if it is running."""
         if self.nodes[name].poll() is None:

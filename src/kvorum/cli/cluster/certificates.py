@@ -150,8 +150,8 @@ def rotate(
     keys: Annotated[
         bool,
         "--keys",
-        "Also replace the access keys of all users, for example because the cluster file was "
-        "stolen.",
+        "Also replace the access keys of all users. This is necessary if the file was stolen, and "
+        "lets the nodes report the clients that are not ready.",
     ] = False,
     finish: Annotated[
         bool,
@@ -226,6 +226,16 @@ def rotate(
         text += f", and finish the rotation with: kvorum secure rotate {file} --finish"
     out.json({"file": file, "finished": finish})
     out.line(f"{file}: {text}")
+    if not finish:
+        out.note(
+            "Programs that log in with this file, such as the backup service, need the new file "
+            "and a restart. "
+            + (
+                "Before you finish, wait until the nodes no longer log old_key"
+                if keys
+                else "Without --keys, the nodes cannot tell which clients still need the old CA"
+            )
+        )
 
 
 def require_proof(

@@ -89,7 +89,8 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
     names = regions_text(lost)
     lines = [
         f"Warning: declaring {names} lost cannot be undone. Writes that were acknowledged in "
-        f"{names} but not yet replicated are lost."
+        f"{names} but not yet replicated are lost. So are such changes to tables and users: a "
+        "removed user or a revoked key can be valid again."
     ]
     if primary_region_of(topology.members, topology.voters) in lost:
         lines.append(

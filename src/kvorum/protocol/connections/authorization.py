@@ -56,6 +56,7 @@ from kvorum.protocol.connections.audit import (
     arguments_of,
     identity_of,
 )
+from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT, ClientWatch
 from kvorum.protocol.connections.feed_pacing import FeedPacer
 from kvorum.protocol.connections.key_redaction import KeyRedaction
 from kvorum.protocol.connections.shared_tables import (
@@ -132,10 +133,6 @@ class Access(CallerPolicy):
         self._secrets = dict(enumerate(secrets))  # The secrets by number. Numbers are never reused.
         self._next_secret = len(secrets)
         self._newest = 0
-        # The users for whom the use of an outdated access key has already been logged in the
-        # current minute. Such a key was derived from an old cluster secret.
-        self._reported_old_keys: dict[tuple[str, int, int], None] = {}
-        self._minute = 0
         self._accounts = Accounts(node.tables, secrets[0], ca)
         self._limits = node.limits
         self._tables = node.registry
@@ -148,6 +145,7 @@ class Access(CallerPolicy):
         self._changes = 0
         self.is_required = is_required
         self.audit = Audit(node.env)
+        self.clients = ClientWatch(node.env)
         self._redaction = KeyRedaction(self._users, secrets)
         self._pacer = FeedPacer(node)
         node.caller_policy = self
@@ -259,8 +257,6 @@ class Access(CallerPolicy):
             return NotAllowed(WRONG_LOGIN)
         if caller.user == OWNER:
             return None
-        if caller.secret != self._newest:
-            self._report_old_key(caller)
         registry = self._users
         if need.level == AccessLevel.NONE or registry.level(caller.user, need.tables) >= need.level:
             return None
@@ -405,19 +401,21 @@ class Access(CallerPolicy):
 
     # Checks on the arrival of a request.
 
-    def _report_old_key(self, caller: Caller) -> None:
-        """Log, at most once a minute, that a user's access key comes from an old cluster secret.
+    def note_client(self, caller: Caller | None, peer: str) -> None:
+        """Note an admitted TLS client if a change in progress will lock it out."""
+        name = "" if caller is None else caller.key_name
+        if not self.is_required:
+            self.clients.note(TLS_CLIENT, peer, user=name)
+        if caller is None:
+            self.clients.note(PLAIN_CLIENT, peer, lacks="credentials")
+        else:
+            self.note_old_key(caller)
 
-        Such a key stops working when the old secret is removed.
-        """
-        env = self._node.env
-        minute = env.now // 60_000_000
-        if minute != self._minute:
-            self._minute = minute
-            self._reported_old_keys.clear()
-        if caller[:3] not in self._reported_old_keys:
-            self._reported_old_keys[caller[:3]] = None
-            env.report("old_key", user=f"{caller.user}.{caller.serial}")
+    def note_old_key(self, caller: Caller) -> None:
+        user = self._users.user(caller.user)
+        is_old = caller.secret != self._newest or (user is not None and caller.serial < user.last)
+        if is_old and self._is_valid(caller):
+            self.clients.note(OLD_KEY, caller.peer, user=caller.key_name)
 
     def count(self, caller: Caller, kinds: tuple[str, ...] = USER_LIMITS) -> Throttled | None:
         """Count a request against the user's rate limit. Returns None unless it is throttled."""
@@ -495,10 +493,7 @@ class Access(CallerPolicy):
         if not is_limited and name not in SHARED_TABLES:
             if len(self._allowed_cache) > ALLOWED_CACHE_MAX:
                 self._allowed_cache.clear()
-            # Cache the decision only if the access key was derived from the newest cluster secret.
-            # Uses of older keys are logged, and a cached decision would skip that logging.
-            if caller.secret == self._newest:
-                self._allowed_cache[request] = None
+            self._allowed_cache[request] = None
             return True
         return self._try_admit(client, caller, number, len(payload), name)
 

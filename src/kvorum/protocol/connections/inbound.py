@@ -56,6 +56,7 @@ from kvorum.wire.messages import (
     Reject,
     TopologyNews,
 )
+from kvorum.wire.messages.handshake import ADMIN_PORT_SOFTWARE
 from kvorum.wire.messages.retries import Progress
 from kvorum.wire.put_deadlines import time_to_start
 
@@ -156,6 +157,11 @@ class InboundSessions:
         """Recognize the clients that had the new cluster file before this node loaded it."""
         for session in self.open:
             session.review_key_proof()
+
+    def note_clients(self) -> None:
+        """Note the connected clients that a change of TLS or keys in progress will lock out."""
+        for session in self.open:
+            session.note_client()
 
     def end_all(self) -> None:
         """Close every connection after sending what is queued."""
@@ -458,6 +464,17 @@ class InboundSession(ConnectionSession):
             self.caller = access.with_proven_secret(caller, hello.key_proof, certificate)
             self.connection.caller = self.caller
 
+    def note_client(self) -> None:
+        """Note an established client with TLS. The TLS layer notes those without."""
+        access, hello, connection = self._sessions.access, self._hello, self.connection
+        if access is None or hello is None or self.is_member or connection.proven_name() is None:
+            return
+        if ADMIN_PORT_SOFTWARE not in hello.software:
+            access.note_client(self.caller, connection.peer_name())
+        elif self.caller is not None:
+            # A node's own client follows the node's options. But anybody can claim to be one.
+            access.note_old_key(self.caller)
+
     def _admit_client(self, hello: Hello) -> Reject | None:
         """Find room for an authenticated client. Returns the rejection if there is none."""
         sessions, caller = self._sessions, self.caller
@@ -515,6 +532,7 @@ class InboundSession(ConnectionSession):
             sessions.client_count += 1
             if not self.is_member:
                 sessions.clients.add(self)
+                self.note_client()
             return
         self.reader.payload_bytes_max = config.frame_bytes_max
         connection.output_bytes_max = config.peer_queue_bytes_max

@@ -18,6 +18,7 @@ import structlog
 from kvorum.client.net.tls import TlsStream
 from kvorum.errors import SettingsInvalid
 from kvorum.protocol.connections.authorization import Access
+from kvorum.protocol.connections.client_watch import PLAIN_CLIENT
 from kvorum.server.audit_log import AuditFile
 from kvorum.server.tls import certificates
 from kvorum.server.tls.contexts import Contexts
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from kvorum.server.process import SecureOptions
 
 FILE_CHECK_SECONDS: Final = 10.0
+CLIENT_CHECK_SECONDS: Final = 10.0
 RENEW_SECONDS: Final = 86_400
 LOGGED_FAILURES_MAX: Final = 1000
 REPEAT_WARNING_SECONDS: Final = 3600
@@ -50,7 +52,8 @@ class Security:
         self.file = options.file
         self.member = member
         self.plain_too = plain_too  # Whether unencrypted connections are also accepted.
-        self.plain_count = 0  # Number of unencrypted connections that are currently open.
+        # The unencrypted connections that are open, with the addresses of their peers.
+        self.plain_connections: dict[object, str] = {}
         self.handshakes = HandshakeQueue()
         # Open the audit log now, so that startup fails if the log cannot be written.
         self._audit = None if options.audit is None else AuditFile(options.audit, member)
@@ -104,6 +107,7 @@ class Security:
         self.driver = driver
         driver.env.audit = self._audit
         driver.repeat(FILE_CHECK_SECONDS, self._check_certificate)
+        driver.repeat(CLIENT_CHECK_SECONDS, self._note_clients)
         self.access = Access(driver.node, self.trust.secrets, not self.plain_too, self.ca)
         driver.env.redacted = self.access.redacted
         self._report_state()
@@ -165,6 +169,13 @@ class Security:
             self.driver.env.report("certificate_not_renewed", reason=self.problem)
         self._reported = state
 
+    def _note_clients(self) -> None:
+        """Note the clients that have stayed connected (``client_watch.py``)."""
+        self.driver.begin()
+        self.driver.accepted.note_clients()
+        for peer in self.plain_connections.values():
+            self.access.clients.note(PLAIN_CLIENT, peer, lacks="TLS")
+
     def _has_requests(self) -> bool:
         return self.driver.node.has_pending_requests
 
@@ -183,6 +194,11 @@ class Security:
         return OutboundTls(connection, self, member, on_plain)
 
     # Methods called by connections.
+
+    def on_plain_opened(self, connection: InboundTls) -> None:
+        self.driver.begin()
+        peer = self.plain_connections[connection] = connection.peer_name
+        self.access.clients.note(PLAIN_CLIENT, peer, lacks="TLS")
 
     def on_refused(self, peer: str, reason: str) -> None:
         """Count a failed handshake, and log it at most once a minute per host and reason."""

@@ -176,6 +176,7 @@ class TlsTransport(asyncio.Transport):
     @override
     def abort(self) -> None:
         self._security.open_peers.discard(self)  # uvloop may not call ``connection_lost``.
+        self._security.plain_connections.pop(self, None)
         self._transport.abort()
 
     @override
@@ -219,8 +220,12 @@ class TlsTransport(asyncio.Transport):
             return b""  # The stream was truncated in the middle of a TLS record.
 
     def _report(self, reason: str) -> None:
+        self._security.on_refused(self.peer_name, reason)
+
+    @property
+    def peer_name(self) -> str:
         address = self._transport.get_extra_info("peername")
-        self._security.on_refused(f"{address[0]}:{address[1]}" if address else "", reason)
+        return f"{address[0]}:{address[1]}" if address else ""
 
 
 class InboundTls(TlsTransport):
@@ -262,7 +267,7 @@ class InboundTls(TlsTransport):
                 return
             elif self._security.plain_too:
                 self._is_plain = True
-                self._security.plain_count += 1
+                self._security.on_plain_opened(self)
                 self._inner.data_received(self._arrived)
             else:
                 self._refuse_plain()
@@ -281,7 +286,7 @@ class InboundTls(TlsTransport):
 
     @override
     def connection_lost(self, error: Exception | None) -> None:
-        self._security.plain_count -= self._is_plain
+        self._security.plain_connections.pop(self, None)
         super().connection_lost(error)
 
     @override

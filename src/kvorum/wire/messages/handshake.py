@@ -17,6 +17,9 @@ ROLE_CONTROL: Final = "control"  # Control messages between nodes.
 ROLE_DAMAGED: Final = "damaged"  # A node asks whether it may set its damaged files aside.
 NODE_ROLES: Final = (ROLE_FORWARD, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL)
 
+# In ``Hello.software``, this marks the client of a node's admin port.
+ADMIN_PORT_SOFTWARE: Final = " admin of "
+
 STOPPING: Final = "stopping"  # The ``Reject`` code of a node that is shutting down.
 # The ``Reject`` code used when the two sides disagree about which regions were declared lost.
 GIVEN_UP: Final = "given_up"

@@ -319,10 +319,11 @@ def test_keys_derived_from_an_old_secret_work_until_that_secret_is_removed() -> 
     access.renew((b"new", SECRET), b"new")
     for caller in callers * 2:
         assert permission_errors(harness, access, caller, GET) == []
-    assert harness.env.events == ["old_key"], "the user's key depends on the old secret"
+        access.note_client(caller, "")
+    assert harness.env.events == ["old_key"] * 2, "both keys depend on the old secret"
     harness.advance(60_000_000)
-    assert permission_errors(harness, access, Caller("reader", 1), GET) == []
-    assert harness.env.events.count("old_key") == 2
+    access.note_client(Caller("reader", 1), "")
+    assert harness.env.events.count("old_key") == 3
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "")
     assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") is None
     access.renew((b"new",), b"new")

@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 from time import thread_time_ns
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -134,14 +135,19 @@ def test_plaintext_client_gets_error_in_its_own_protocol(security: Security) -> 
 
 def test_plaintext_is_accepted_and_counted_during_migration_to_tls(tmp_path: Path) -> None:
     security = security_of(tmp_path, plain_too=True)
+    security.driver, security.access = Mock(), Mock()
     connection, inside, _ = accepted(security)
     connection.data_received(b"\x40\0")
     connection.data_received(b"\0\0\x01")
     assert inside.received == b"\x40\0\0\0\x01"
-    assert security.plain_count == 1
+    assert len(security.plain_connections) == 1
     assert connection.get_extra_info("node") is None
+    security._note_clients()
     connection.connection_lost(None)
-    assert security.plain_count == 0
+    assert not security.plain_connections
+    security._note_clients()
+    noted = [call.args[0] for call in security.access.clients.note.call_args_list]
+    assert noted == ["plain_client"] * 2, "once at its start, and once while it was open"
 
 
 def test_connection_deadline_is_extended_when_its_tls_handshake_was_long_queued(
