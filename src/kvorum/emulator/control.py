@@ -100,7 +100,7 @@ class Control:
         return b"{}"
 
     def _expire(self, call: ApiCall) -> Steps[bytes]:
-        deleted = yield from delete_expired(call)
+        deleted = yield from delete_expired(call, (yield from all_tables(call)))
         self._emulator.strict.settle()
         return encode({"deleted": deleted})
 

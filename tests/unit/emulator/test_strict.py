@@ -181,6 +181,17 @@ def test_expired_item_stays_until_the_test_lets_it_go(is_strict_before_write):
     assert (record["eventName"], record["userIdentity"]["Type"]) == ("REMOVE", "Service")
 
 
+def test_call_without_late_expiry_deletes_expired_items_unless_it_is_fully_exempt():
+    node = with_expired_item(EmulatorNode().strict("late-expiry", "capacity"))
+    node.run_in_background(3)
+    with node.headers(without="all"):
+        assert node.get("short") is not None
+    with node.headers(without="late-expiry"):
+        assert [one["pk"]["S"] for one in node.items(IndexName="by-email")] == ["long"]
+        node.put("short")
+    assert (node.get("short"), node.explained()) == (item("short"), set())
+
+
 def test_items_of_a_strict_run_expire_after_a_restart_without_strict_mode():
     node = with_expired_item(EmulatorNode().strict())
     node.open_port()

@@ -22,7 +22,7 @@ from kvorum.dynamodb.leader_functions import (
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.item_json import attributes_in
-from kvorum.dynamodb.store.catalog import DynamoTable
+from kvorum.dynamodb.store.catalog import DynamoTable, TableRecord
 from kvorum.dynamodb.store.index_maintenance import EXPIRY_GRACE_SECONDS, expiry_of
 from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.writes import write_all
@@ -90,10 +90,10 @@ def explain_expired(
         )
 
 
-def delete_expired(call: ApiCall) -> Steps[int]:
-    """Delete the expired items of all tables, and return their number."""
+def delete_expired(call: ApiCall, records: Iterable[TableRecord]) -> Steps[int]:
+    """Delete the expired items of these tables, and return their number."""
     count = 0
-    for record in (yield from all_tables(call)):
+    for record in records:
         if not record.expiry:
             continue
         table = copy((yield from call.api.catalog.find(call, record.name, AccessLevel.WRITE)))

@@ -32,7 +32,7 @@ from kvorum.emulator.strict import stream_pages
 from kvorum.emulator.strict.batches import Batches, reverse_batch
 from kvorum.emulator.strict.capacity import Capacity, is_provisioned
 from kvorum.emulator.strict.conflicts import Conflicts
-from kvorum.emulator.strict.late_expiry import explain_expired, set_late_expiry
+from kvorum.emulator.strict.late_expiry import delete_expired, explain_expired, set_late_expiry
 from kvorum.emulator.strict.new_tables import NewTables
 from kvorum.emulator.strict.pages import Pages, StrictPage
 from kvorum.emulator.strict.stale_gets import show_old_images
@@ -135,9 +135,15 @@ class StrictCall(Hooks):
     def _run_on_items(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
         if Behavior.NEW_TABLES in self._behaviors:
             self._mode.new_tables.check_item_call(items)
-        if self._behaviors:  # A test that inspects an item does not send it again for the program.
+        # A fully exempt call is a test's own. It must not resend items or delete expired ones on
+        # behalf of the program.
+        if self._behaviors:
             for part in items.parts:
                 self._explainer.on_follow_up(unprocessed.follow_up(items, part))
+            if Behavior.LATE_EXPIRY in self._mode.behaviors - self._behaviors:
+                records = {part.table.id: part.table.record for part in items.parts}
+                with without_client(call):
+                    yield from delete_expired(call, records.values())
         is_metered = Behavior.CAPACITY in self._behaviors and is_provisioned(items)
         wanted_capacity = items.request.return_consumed_capacity
         withheld = self._mode.batches.withhold(items, self._behaviors, self._explainer)
