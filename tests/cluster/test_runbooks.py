@@ -164,8 +164,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
             site.follow(UPGRADE, "Roll back", machines=[0])
             assert upgraded_nodes(site) == set("bc")
         bystanders.check()
-        stored = stored_ids(dynamodb)
-        paused.read_until(stored)
+        paused.read_until(stored := stored_ids(dynamodb))
         assert set(ids) <= set(stored)
         assert sorted(paused.ids) == stored
 

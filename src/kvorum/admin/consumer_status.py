@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from time import time_ns
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
@@ -76,7 +75,9 @@ def consumer_document(consumer: ConsumerDescription) -> Consumer:
     return Consumer(consumer.table, consumer.name, backlog, consumer.is_exact, idle_us)
 
 
-def _read_state(tables: list[TableDescription], only: str | None) -> Steps[ConsumerState]:
+def _read_state(
+    tables: list[TableDescription], wall: int | None, only: str | None
+) -> Steps[ConsumerState]:
     readers = [
         Consumer(
             reader.table,
@@ -87,7 +88,7 @@ def _read_state(tables: list[TableDescription], only: str | None) -> Steps[Consu
             reader.lag_us,
             reader.has_lost_changes,
         )
-        for reader in (yield from describe_readers(tables, time_ns() // 1000, only))
+        for reader in (yield from describe_readers(tables, wall, only))
     ]
     try:
         return ConsumerState(readers, (yield from count_dead_letters(tables)))
@@ -96,10 +97,13 @@ def _read_state(tables: list[TableDescription], only: str | None) -> Steps[Consu
 
 
 def consumer_state(
-    client: "Client", tables: list[TableDescription], only: str | None = None
+    client: "Client",
+    tables: list[TableDescription],
+    only: str | None = None,
+    wall: int | None = None,
 ) -> ConsumerState:
     """Read the state of all consumers, or only of one table's."""
-    steps = _read_state(tables, only)
+    steps = _read_state(tables, wall, only)
     try:
         requests = next(steps)
         while True:
@@ -108,9 +112,9 @@ def consumer_state(
         return cast(ConsumerState, end.value)
 
 
-async def async_consumer_state(client: "AsyncClient") -> ConsumerState:
-    """Read the state of all consumers."""
-    steps = _read_state(await client.tables(), None)
+async def async_consumer_state(client: "AsyncClient", wall: int) -> ConsumerState:
+    """Read the state of all consumers. ``wall`` is the node's time in microseconds."""
+    steps = _read_state(await client.tables(), wall, None)
     try:
         requests = next(steps)
         while True:
@@ -129,14 +133,14 @@ class ConsumerMonitor:
         self._task: asyncio.Task[None] | None = None
         self.latest = NO_CONSUMERS
 
-    def refresh(self) -> None:
+    def refresh(self, wall: int) -> None:
         """Start to read the state again, unless that is in progress."""
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._read())
+            self._task = asyncio.create_task(self._read(wall))
 
-    async def _read(self) -> None:
+    async def _read(self, wall: int) -> None:
         try:
-            self.latest = await async_consumer_state(await self._cluster.client())
+            self.latest = await async_consumer_state(await self._cluster.client(), wall)
         except Exception as error:
             if not isinstance(error, KvorumError):
                 self._on_error(error)

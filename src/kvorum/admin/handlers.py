@@ -143,7 +143,7 @@ class Api:
         core = self._node.driver.node
         stores = (CONSUMERS, DEAD_LETTERS, LEASES, LEGACY_CONSUMERS)
         if core.me in core.ring.owners(0)[:1] and any(map(core.registry.by_name, stores)):
-            self.consumer_monitor.refresh()
+            self.consumer_monitor.refresh(core.env.wall)
         else:
             self.consumer_monitor.latest = NO_CONSUMERS
         return self.consumer_monitor.latest
@@ -202,7 +202,8 @@ class Api:
     async def consumers(self, request: Request) -> HttpResponse:
         client = await self.cluster.client()
         followers = await client.consumers()
-        return json_response((await async_consumer_state(client)).with_followers(followers))
+        state = await async_consumer_state(client, self._node.driver.env.wall)
+        return json_response(state.with_followers(followers))
 
     async def top(self, request: Request) -> HttpResponse:
         seconds = int_parameter("seconds", request.query, 1, TOP_SECONDS_MAX, LIVE_SECONDS)

@@ -6,6 +6,7 @@ and reads one page of changes after each position. The module does no I/O (``sta
 """
 
 from dataclasses import dataclass, replace
+from time import time_ns
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -74,9 +75,13 @@ def logged_tables(tables: list[TableDescription]) -> dict[str, bool]:
 
 
 def describe_readers(
-    tables: list[TableDescription], wall: int, only: str | None = None
+    tables: list[TableDescription], wall: int | None, only: str | None = None
 ) -> Steps[list[LogReader]]:
-    """Describe the readers of all tables, or of one. ``wall`` is the time in microseconds."""
+    """Describe the readers of all tables, or of one.
+
+    ``wall`` is the time in microseconds, or None to use this machine's clock.
+    """
+    wall = time_ns() // 1000 if wall is None else wall
     logged = {name: kind for name, kind in logged_tables(tables).items() if only in (None, name)}
     described: list[LogReader] = []
     measurements: list[tuple[LogReader, Steps[LogReader]]] = []

@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvorum.admin import consumer_status
 from kvorum.admin.consumer_status import consumer_state
 from kvorum.errors import ChangesLost
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
@@ -31,11 +30,12 @@ def test_count_that_stops_before_the_end_of_the_log_is_a_lower_bound(
 
 
 @pytest.fixture
-def readers(cluster, client, monkeypatch):
+def readers(cluster, client):
     """Returns the readers of logs by name, measured with the simulated clock."""
     env = process_of(cluster, "a").node.env
-    monkeypatch.setattr(consumer_status, "time_ns", lambda: env.wall * 1000)
-    return lambda: {one.name: one for one in consumer_state(client, client.tables()).readers}
+    return lambda: {
+        one.name: one for one in consumer_state(client, client.tables(), wall=env.wall).readers
+    }
 
 
 def consume(jobs):
