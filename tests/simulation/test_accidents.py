@@ -11,7 +11,7 @@ from kvorum.protocol.health.handover import Handover
 from kvorum.protocol.health.survey import RefillSurvey, Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.simulation import checker_of
-from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_pair
+from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_pair, draw_repair
 from tests.support.accidents.run import Run
 
 pytestmark = pytest.mark.long
@@ -38,6 +38,11 @@ pytestmark = pytest.mark.long
 )
 def test_seed_passes(seed):
     assert Run(draw_pair(seed)).run() == []
+
+
+@pytest.mark.parametrize("seed", [7400128, 7400159, 7400336, 7400393])
+def test_seed_that_damages_every_owner_of_a_partition_passes(seed):
+    assert Run(draw_repair(seed)).run() == []
 
 
 def refills_without_a_handover(patch):

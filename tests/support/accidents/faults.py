@@ -64,6 +64,17 @@ class Faults:
             return set()
         return self._new_disks | {one for one in self.files if self.files[one].set_aside_at >= 0}
 
+    def stalled_in(self, partition):
+        """Return the nodes whose damaged rows in a partition no anti-entropy may repair."""
+        ring = self._world.ring
+        return {
+            member
+            for key, members in self.touched.items()
+            if self.stalled and key.startswith(SPACE_RECORDS)
+            if ring.partition_of_engine_key(key) == partition
+            for member in members
+        }
+
     def remember_rows(self):
         """Keep the current rows and logs, so that an accident can bring them back."""
         for machine in self._world.machines.values():

@@ -249,6 +249,8 @@ class Run:
         bad = faults.down | faults.hung | faults.full | self._touched_replicas(name, key)
         non_voting = faults.forgetful | faults.stalled | faults.unreadable_logs[partition]
         bad |= non_voting if name == "atomic" else faults.lost_logs
+        if name == "atomic" and set(entry.owners) <= bad | faults.stalled_in(partition):
+            return False  # A leader must have all records of its partition.
         return all(
             len(set(owners) - bad) >= (1 if name == "one" else min(2, len(owners)))
             for owners in filter(None, (entry.owners, entry.others))
@@ -273,7 +275,8 @@ class Run:
             margin = margin_of(topology, tables, up, has_outage, readable_members(statuses))
             if "remain available" in margin.text:
                 return set(TABLES)
-            return set(TABLES).difference(
+            # A node with a new disk may not know the tables yet, and status cannot list those.
+            return {table.name for table in tables}.difference(
                 *unavailable_tables(topology, statuses, tables, up).values()
             )
         return set()

@@ -171,8 +171,10 @@ class RefillSurvey:
             # Of two damaged nodes, only one may rely on the other's replica.
             current -= {member for member in damaged if member < self._me}
         if should_replace and not self._has_sources({one: responses[one] for one in current}):
-            # The incomplete owners wait for this node. One with a failed store may yet recover.
-            is_final = owners <= current and all(one.complete != b"" for one in given.values())
+            # The incomplete owners wait for this node. One with a failed store may yet recover, and
+            # so may one with an older topology, if it can learn the current one from another.
+            is_final = owners <= (current or known.keys())
+            is_final &= all(one.complete != b"" for one in given.values())
             should_replace, self.needs_operator = False, is_final
         self._waited_rounds = self._waited_rounds + 1 if should_replace else 0
         return Verdict.REPLACE if self._waited_rounds > ROUNDS_BEFORE_REPLACING else Verdict.WAIT
