@@ -34,6 +34,7 @@ pytestmark = pytest.mark.long
         200186,
         400106,
         7300229,
+        7500010,
     ],
 )
 def test_seed_passes(seed):

@@ -225,8 +225,13 @@ class Run:
     @property
     def _needs_review(self):
         """Whether a refill waits for an operator. Those of other nodes wait for that one."""
-        damaged = [one for one in self.world.running if one.machine.repair.report.is_in_place]
-        return any(one.node.stale_copies.count for one in damaged)
+        damaged = [one.node for one in self.world.running if one.machine.repair.report.is_in_place]
+        # A node whose log has been rolled back does not wait for a review.
+        return any(
+            node.stale_copies.count
+            and not (node.refills.has_lost_state or node.rollbacks.detected_at)
+            for node in damaged
+        )
 
     @property
     def _is_moving(self):
