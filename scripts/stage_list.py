@@ -119,6 +119,12 @@ STAGES = (
         compiled=True,
         background=True,
     ),
+    Stage(
+        "machine-costs",
+        commands=(("python", "-m", "tests.costs", "--machines"),),
+        compiled=True,
+        background=True,
+    ),
     Stage("platforms", commands=((*TYPECHECK, "darwin", "win32"),), background=True),
     # These tests patch mistakes into the code, which requires pure Python.
     Stage(

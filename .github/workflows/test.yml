@@ -21,7 +21,7 @@ jobs:
           - install golden cluster compatibility docs
           - processes
           - drill benchmarks compiled
-          - seeds all-seeds costs
+          - seeds all-seeds costs machine-costs
           - kubernetes
     runs-on: ubuntu-24.04
     timeout-minutes: 45

@@ -3,8 +3,9 @@
 import argparse
 import re
 import sys
+from functools import partial
 
-from tests.costs import stored_file
+from tests.costs import machines, stored_file
 from tests.costs.measure import OPERATIONS, SECTIONS, measure
 
 
@@ -18,16 +19,29 @@ def main() -> int:
     parser.add_argument(
         "--rows", default="", help="a regular expression that selects operations, such as join|Scan"
     )
+    parser.add_argument(
+        "--machines", action="store_true", help="measure three machines of eight nodes instead"
+    )
     arguments = parser.parse_args()
     try:
         pattern = re.compile(arguments.rows, re.IGNORECASE)
     except re.error as error:
         parser.error(f"--rows is not a regular expression: {error}")
-    selected = [operation for name, operation in OPERATIONS.items() if pattern.search(name)]
+    if arguments.machines:
+        path, names, render = machines.PATH, machines.NAMES, machines.render
+        command = "python -m tests.costs --machines --write"
+    else:
+        path, names, render = stored_file.PATH, OPERATIONS, partial(stored_file.render, SECTIONS)
+        command = "make costs"
+    selected = list(filter(pattern.search, names))
     if not selected:
-        parser.error(f"--rows matches none of the operations in {stored_file.PATH}")
-    text = stored_file.PATH.read_text(encoding="utf-8")
-    stored, measured = stored_file.parse(text), measure(selected)
+        parser.error(f"--rows matches none of the operations in {path}")
+    text = path.read_text(encoding="utf-8")
+    stored = stored_file.parse(text)
+    if arguments.machines:
+        measured = machines.measure_rows(selected)
+    else:
+        measured = measure([OPERATIONS[name] for name in selected])
     changed = 0
     for name, cost in measured.items():
         if differences := list(stored_file.differences(stored.get(name), cost)):
@@ -35,11 +49,10 @@ def main() -> int:
             changed += 1
     say(f"The costs of {changed} of {len(measured)} operations differ from the stored ones.")
     if arguments.write:
-        text = stored_file.render(SECTIONS, stored | measured)
-        stored_file.PATH.write_text(text, encoding="utf-8")
+        path.write_text(render(stored | measured), encoding="utf-8")
         return 0
-    if changed or text != stored_file.render(SECTIONS, stored):
-        say('The file is out of date. Run "make costs", and explain each increase in the commit.')
+    if changed or text != render(stored):
+        say(f'The file is out of date. Run "{command}", and explain each increase in the commit.')
         return 1
     return 0
 

@@ -65,8 +65,13 @@ def _plan() -> Plan:
 class MeteredCluster:
     """The cluster, its clients, and the measurement of one operation."""
 
-    def __init__(self) -> None:
-        self.world = World(_plan(), Trace(), is_judged=False)
+    def __init__(self, nodes_per_machine: int = 1) -> None:
+        plan = _plan()
+        if nodes_per_machine > 1:
+            plan.members = REPLICAS * nodes_per_machine
+            plan.servers = tuple(1 + node // nodes_per_machine for node in range(plan.members))
+            plan.zones = tuple(f"m{1 + machine}" for machine in range(REPLICAS))
+        self.world = World(plan, Trace(), is_judged=False)
         self.schedule = self.world.schedule
         self.meter = Meter(self.world)
         self.first_reading: Cost | None = None  # The meter when the operation began.

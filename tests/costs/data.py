@@ -13,7 +13,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.protocol.tables.table_service import Tables
 from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from kvorum.wire.messages import TableCreate
-from tests.costs.cluster import LONG_AFTERMATH_US, MeteredCluster
+from tests.costs.cluster import MeteredCluster
 
 VALUE: Final = b"v" * 200
 # The number of keys in each native table. A table is named after its conflict resolution.
@@ -84,7 +84,7 @@ def seeded_table_ids() -> Iterator[None]:
         yield
 
 
-def load(cluster: MeteredCluster) -> None:
+def load(cluster: MeteredCluster, aftermath_us: int) -> None:
     """Fill a new cluster, and leave it idle with empty memtables."""
     client = cluster.client
     for name in (*KEYS, "set", "map", "counter"):
@@ -104,5 +104,5 @@ def load(cluster: MeteredCluster) -> None:
     write_items(cluster, "orders", [item(LARGE_KEY, number) for number in range(LARGE_KEY_RECORDS)])
     users = [item(key(number), city=number % CITIES) for number in range(INDEXED_ITEMS)]
     write_items(cluster, "users", users)
-    cluster.settle(LONG_AFTERMATH_US)
+    cluster.settle(aftermath_us)
     cluster.flush()

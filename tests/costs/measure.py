@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from kvorum.operating_system import usable_cores
 from tests.costs import data, dynamodb_operations, maintenance_operations, native_operations
-from tests.costs.cluster import MeteredCluster
+from tests.costs.cluster import LONG_AFTERMATH_US, MeteredCluster
 from tests.costs.meter import Cost
 from tests.costs.operations import Operation
 
@@ -21,8 +21,8 @@ SECTIONS: Final = (
 )
 OPERATIONS: Final = {one.name: one for section in SECTIONS for one in section.operations}
 
-# A worker inherits the cluster when it is forked, because a cluster cannot be pickled.
-_prepared: list[MeteredCluster] = []
+# A worker inherits the cluster and the operations when it is forked. They cannot be pickled.
+_prepared: list[tuple[MeteredCluster, dict[str, Operation]]] = []
 
 
 class _Run(NamedTuple):
@@ -35,11 +35,15 @@ class _Run(NamedTuple):
 
 
 @data.seeded_table_ids()
-def measure(operations: list[Operation]) -> dict[str, Cost]:
+def measure(
+    operations: list[Operation],
+    nodes_per_machine: int = 1,
+    load_aftermath_us: int = LONG_AFTERMATH_US,
+) -> dict[str, Cost]:
     """Return the cost of one repetition of each operation."""
-    cluster = MeteredCluster()
-    data.load(cluster)
-    _prepared.append(cluster)
+    cluster = MeteredCluster(nodes_per_machine)
+    data.load(cluster, load_aftermath_us)
+    _prepared[:] = [(cluster, {operation.name: operation for operation in operations})]
     gc.freeze()  # Otherwise each worker would copy and traverse the whole heap.
     # The slowest operations are listed last, and should start first.
     names = [operation.name for operation in reversed(operations)]
@@ -58,7 +62,8 @@ def measure(operations: list[Operation]) -> dict[str, Cost]:
 
 
 def _run(name: str) -> _Run:
-    operation, (cluster,) = OPERATIONS[name], _prepared
+    ((cluster, operations),) = _prepared
+    operation = operations[name]
     try:
         operation.run(cluster)
         if operation.aftermath_us:

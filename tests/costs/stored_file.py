@@ -44,6 +44,12 @@ def render(sections: Iterable[Section], costs: dict[str, Cost]) -> str:
     return text
 
 
+def render_rows(header: str, costs: dict[str, Cost]) -> str:
+    """Return a table without sections and minimums."""
+    rows = (_line(name, map(_text, rounded(cost))) for name, cost in costs.items())
+    return f"{header}\n{_line('#', TITLES)}{''.join(rows)}"
+
+
 def parse(text: str) -> dict[str, Cost]:
     costs = {}
     for line in text.splitlines():

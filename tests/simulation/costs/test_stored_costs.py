@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.costs import stored_file
+from tests.costs import machines, stored_file
 from tests.costs.measure import OPERATIONS, SECTIONS
 from tests.costs.meter import Cost
 
@@ -28,3 +28,10 @@ def test_stored_file_has_every_operation_with_its_current_minimum():
     costs = stored_file.parse(text)
     assert list(costs) == list(OPERATIONS)
     assert stored_file.render(SECTIONS, costs) == text
+
+
+def test_file_of_machines_has_every_operation_at_both_sizes():
+    text = machines.PATH.read_text(encoding="utf-8")
+    costs = stored_file.parse(text)
+    assert len(costs) == len(machines.NAMES) * len(machines.NODES_PER_MACHINE)
+    assert machines.render(costs) == text
