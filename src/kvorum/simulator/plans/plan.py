@@ -159,7 +159,7 @@ class Plan:
 
     def server_of(self, node: int) -> int:
         """Return the number of the machine of the node with this number."""
-        return self.servers[node - 1] if node <= len(self.servers) else node
+        return self.servers[node - 1] if 0 < node <= len(self.servers) else node
 
     def region_of(self, host: int) -> str:
         """Return the region of a member or client host.
