@@ -237,7 +237,7 @@ The `HELP` lines of `/metrics` explain these metrics, most of which show a node'
 """
 
 COUNTED: Final = """\
-`kvorum status --counters` shows and explains the following counters. They also appear in `/metrics`
+`kvorum status --counters` shows and explains many more counters. They also appear in `/metrics`
 with a prefix and a suffix: for example, `puts` is exported as `kvorum_puts_total`.
 """
 
@@ -258,8 +258,7 @@ def metrics_page() -> str:
         ]
         parts += [f"## {heading}\n", "\n".join(rows) + "\n"]
     parts += [DIAGNOSTIC_HEAD, fill(", ".join(series[name] for name in diagnostic), 100) + "\n"]
-    names = ", ".join(f"`{name}`" for name in MEANINGS)
-    return "\n".join([*parts, COUNTED, fill(names, 100) + "\n"])
+    return "\n".join([*parts, COUNTED])
 
 
 def main() -> None:
