@@ -16,9 +16,10 @@ make requests queue up:
 - **For a disk, the network or a peer.** These queues show only in the latency of requests. Its
   99th percentile should stay below half of ``background_latency_limit_ms``, because the node sees
   only part of the latency that a client sees. The target for the 90th percentile is half of that
-  again. The share is halved if a tenth of the requests exceed the target, and take twice as long
-  as they did with hardly any background work. Requests that are slow anyway, such as large batches,
-  thus do not reduce the share, because that would not help them.
+  again. The share shrinks if a tenth of the requests exceed the target, and take twice as long as
+  they did with hardly any background work. Requests that are slow anyway thus do not reduce the
+  share, because that would not help them. A node that is being filled has twice the target: its
+  records arrive in bursts, which delay only its own part of the clients' requests.
 
 **Bounds.** The settings ``background_share_*`` bound the result. The maximum is higher while the
 node serves no get or put, neither as a coordinator nor as a replica. The first request ends that at
@@ -79,6 +80,9 @@ SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th
 # After this time, the 99th percentile latency is estimated even if there are fewer than
 # ``SAMPLES_MIN`` samples.
 SAMPLE_WINDOW_US: Final = 10_000_000
+# The range of the part of its share that background work keeps if it has delayed requests.
+CUT_PERCENT_MIN: Final = 50
+CUT_PERCENT_MAX: Final = 80
 # Maximum number of background task steps in one event loop iteration, however cheap the steps are.
 STEPS_PER_ITERATION_MAX: Final = 64
 # The share of a node's time that background work may use is expressed in thousandths, so this value
@@ -161,6 +165,7 @@ class BackgroundScheduler:
         self._adjusted_at = env.now
         # When the first of the current latency samples could be taken, and ``used`` at that time.
         self._gathered_since, self._used_before_samples = env.now, 0
+        self._bulk_puts_before_samples = env.bulk_puts
         # The 90th percentile latency of the last period with hardly any background work, or 0 if
         # there has been no such period yet.
         self._undisturbed_p90 = 0
@@ -368,7 +373,7 @@ class BackgroundScheduler:
             self._bottleneck = Bottleneck.CPU if self.share == FULL_SHARE else Bottleneck.SHARE
 
     def _evaluate_latencies(self, now: int) -> None:
-        """Halve the share that the latency allows if the tasks delay requests, or let it recover.
+        """Cut the share that the latency allows if the tasks delay requests, or let it recover.
 
         The 99th percentile is too noisy for this, because it is one of the few slowest samples.
         """
@@ -383,12 +388,17 @@ class BackgroundScheduler:
             self._undisturbed_p90 = p90
         if latencies and 2 * p90 < self._undisturbed_p90:
             self._undisturbed_p90 = p90  # The slow requests have ended.
-        tolerated = max(self._target, 2 * self._undisturbed_p90)
-        if p90 > tolerated and not self._undisturbed_p90:
+        is_filled = self._shared.env.bulk_puts != self._bulk_puts_before_samples
+        tolerated = max(self._target * (2 if is_filled else 1), 2 * self._undisturbed_p90)
+        if p90 > 2 * tolerated and not self._undisturbed_p90:
             self._share_for_latency = self._usual_floor  # Find out how slow requests are anyway.
         elif p90 > tolerated:
-            self._share_for_latency = max(min(self.share, self._share_max) // 2, self._usual_floor)
+            # Assume that the delay is proportional to the share, but change it in bounded steps.
+            percent = min(max(100 * tolerated // p90, CUT_PERCENT_MIN), CUT_PERCENT_MAX)
+            share = min(self.share, self._share_max) * percent // 100
+            self._share_for_latency = max(share, self._usual_floor)
         elif 4 * p90 <= 3 * tolerated:
             self._share_for_latency = min(2 * self._share_for_latency, self._share_max)
         latencies.clear()
+        self._bulk_puts_before_samples = self._shared.env.bulk_puts
         self._gathered_since, self._used_before_samples = now, self.used

@@ -229,6 +229,23 @@ def test_slow_batch_among_fast_requests_does_not_reduce_the_share():
     assert scenario.background.share == MAX_SHARE
 
 
+@pytest.mark.parametrize("is_filled", [False, True])
+def test_node_that_is_being_filled_tolerates_twice_the_target(is_filled: bool):
+    scenario = busy_with_requests()
+    for _ in range(10):
+        scenario.env.bulk_puts += is_filled
+        scenario.env.counters.replica_puts += is_filled
+        scenario.run(100_000, 2 * TARGET_LATENCY_US)
+    assert (scenario.background.share == MAX_SHARE) is is_filled
+
+
+def test_slight_excess_of_latency_costs_only_a_part_of_the_share():
+    scenario = busy_with_requests()
+    scenario.run(SECOND, LOW_LATENCY_US)
+    scenario.run(HALF_SECOND + 100_000, TARGET_LATENCY_US + 1)
+    assert MAX_SHARE // 2 < scenario.background.share < MAX_SHARE
+
+
 def test_new_node_soon_learns_that_requests_are_slow_anyway():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10**12, step_cost=50))

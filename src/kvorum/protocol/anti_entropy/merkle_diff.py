@@ -96,7 +96,7 @@ BULK_LEAVES_ACCEPTED_MAX: Final = 8192
 BULK_LEAVES_SENT_MAX: Final = 1024
 # A bulk transfer of records is limited to the amount of background work that the node's budget
 # allows in this time. If one round trip takes longer, the round-trip time is used.
-BULK_BUDGET_US: Final = 20_000
+BULK_BUDGET_US: Final = 10_000
 # If responses are slow, because of the network or a busy machine, a few large queries are faster
 # than many small ones.
 # Maximum factor by which a query's limits on Merkle leaves and keys are multiplied.
