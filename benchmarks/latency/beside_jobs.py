@@ -2,8 +2,8 @@
 
 Each build has three LMDB nodes, which are filled and flushed once. Every round runs the
 jobs twice: without clients, and beside 500 gets and puts a second. The commands ``backup`` and
-``export`` compete with the nodes for the cores. They therefore run a second time at the lowest
-priority, which leaves the delay that the nodes themselves cause.
+``export`` compete with the nodes for the cores. They therefore run a second time with the
+scheduling policy ``SCHED_IDLE``, which leaves the delay that the nodes themselves cause.
 """
 
 import os
@@ -93,29 +93,29 @@ class Jobs:
 
         self._wait_until(has_moved)
 
-    def _run(self, niceness: int, *words: str) -> None:
+    def _run(self, policy: int, *words: str) -> None:
         self.session.start("job", *words)
         process = self.session.process("job")
-        os.setpriority(os.PRIO_PROCESS, process.pid, niceness)
+        os.sched_setscheduler(process.pid, policy, os.sched_param(0))
         if process.wait():
             raise StepFailed(f"kvorum {words[0]} has failed:\n{self.session.output('job')[-2000:]}")
 
     def rest(self) -> None:
         time.sleep(self._plan.rest_seconds)
 
-    def backup(self, niceness: int = 0) -> None:
-        self._run(niceness, "backup", "backup")
+    def backup(self, policy: int = os.SCHED_OTHER) -> None:
+        self._run(policy, "backup", "backup")
         shutil.rmtree(self.session.folder / "backup")
 
     def backup_nodes_only(self) -> None:
-        self.backup(19)
+        self.backup(os.SCHED_IDLE)
 
-    def export(self, niceness: int = 0) -> None:
-        self._run(niceness, "export", "--table", TABLE, "export.jsonl")
+    def export(self, policy: int = os.SCHED_OTHER) -> None:
+        self._run(policy, "export", "--table", TABLE, "export.jsonl")
         (self.session.folder / "export.jsonl").unlink()
 
     def export_nodes_only(self) -> None:
-        self.export(19)
+        self.export(os.SCHED_IDLE)
 
     def refill(self) -> None:
         def has_caught_up(client: kvorum.Client) -> bool:
@@ -138,7 +138,7 @@ class Jobs:
         self._wait_for_owners(4)
 
     def leave(self) -> None:
-        self._run(0, "leave", "d")
+        self._run(os.SCHED_OTHER, "leave", "d")
         self._wait_for_owners(3)
         self.session.process("d").wait()
 
