@@ -43,6 +43,13 @@ def test_guarantees_hold_when_machines_fail() -> None:
 # Deliberate mistakes.
 
 
+def test_loss_of_a_machine_with_all_replicas_of_an_older_placement_is_excused() -> None:
+    """A join moves the last other replica to that machine, because nobody has run ``spread``."""
+    plan = draw_machines(93000002)
+    assert plan.placed_by_node
+    assert not run_plan(plan).failures
+
+
 def draw_cut_off_machine(seed: int) -> Plan:
     """Generate a plan in which clients write to a machine that is cut off and then destroyed."""
     tables = (TablePlan("default", 2, 2, Durability.QUORUM),)
