@@ -1,10 +1,14 @@
 """Find the kvorum package of another build, and copy it so that it can run beside this one."""
 
 import compileall
+import os
 import shutil
+from contextlib import AbstractContextManager
 from pathlib import Path
+from unittest.mock import patch
 
 from kvorum.libraries import DIRECTORY, UnusableLibraries, read_manifest
+from scripts import compiled
 
 
 class BuildUnusable(Exception):
@@ -36,3 +40,12 @@ def copy_package(package: Path, folder: Path, is_pure: bool = False) -> Path:
     shutil.copytree(package, folder / "kvorum", ignore=left_out)
     compileall.compile_dir(folder, quiet=1)  # As pip does. Otherwise the first start would be slow.
     return folder
+
+
+def running_build(package: Path | None, wants_compiled: bool) -> AbstractContextManager[object]:
+    """Have child processes use a given package, or else a build of the working tree."""
+    if package is not None:
+        source = package.parent
+    else:
+        source = compiled.folder() if wants_compiled else compiled.SOURCE
+    return patch.dict(os.environ, PYTHONPATH=str(source))

@@ -13,6 +13,8 @@ from typer.testing import CliRunner
 
 from benchmarks import compare, growth, micro, testing
 from benchmarks.__main__ import app_of
+from benchmarks.beyond_memory import comparison as beyond_memory
+from benchmarks.beyond_memory import steps as memory_steps
 from benchmarks.harness.clusters import limit_cluster
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_case import Case
@@ -34,6 +36,7 @@ from benchmarks.maintenance import small_table as beside
 from benchmarks.requests import (
     atomic,
     clients,
+    cold_puts,
     crdts,
     dynamodb_costs,
     dynamodb_start,
@@ -41,6 +44,7 @@ from benchmarks.requests import (
     follow,
     http,
     macro,
+    many_nodes,
 )
 from tests.support.requirements import requires
 
@@ -189,6 +193,37 @@ def test_cold_benchmark_compares_latencies(tmp_path: Path):
     row = cold_reads.run(plan, Console(quiet=True), tmp_path)
 
     assert row["p99 ratio"] == row["p99 ms beside"] / row["p99 ms at rest"] > 0
+
+
+@requires("linux")
+def test_cold_puts_benchmark_compares_cpu_times(tmp_path: Path):
+    row = cold_puts.run(cold_puts.Plan(puts=50, rounds=1), Console(quiet=True), tmp_path)
+
+    assert row["ratio"] == row["cold_us"] / row["warm_us"] > 0
+
+
+@requires("linux", "compiler", "wrk")
+@pytest.mark.usefixtures("_skip_settling")
+def test_many_nodes_benchmark_compares_each_load(tmp_path: Path):
+    plan = many_nodes.Plan(groups=2, seconds=1, rounds=1, partitions=32)
+    rows = many_nodes.run(plan, Console(quiet=True), tmp_path)
+
+    assert [row["load"] for row in rows] == list(many_nodes.LOADS)
+    assert all(row["ratio"] == row["one_cluster_us"] / row["independent_us"] for row in rows)
+
+
+@requires("linux")
+@pytest.mark.parametrize("data_set", ["native", "items"])
+def test_beyond_memory_benchmark_runs_every_step(
+    data_set: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(memory_steps, "SETTLE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(memory_steps.Plan, "flush_bytes", 1 << 20)
+    plan = memory_steps.Plan(10, 0, data_set, requests=50, partitions=16)
+    rows = beyond_memory.run(plan, Console(quiet=True), tmp_path)
+
+    assert [row["step"] for row in rows] == ["load", *memory_steps.STEPS]
+    assert all(row["cpu_ratio"] > 0 for row in rows)
 
 
 def test_small_table_benchmark_measures_each_operation(tmp_path: Path):

@@ -1,0 +1,1 @@
+"""The benchmark of nodes whose files are far larger than their memory."""

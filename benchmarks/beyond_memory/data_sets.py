@@ -1,0 +1,114 @@
+"""The two kinds of records of the benchmark. Their values are random, and hardly compress."""
+
+import os
+from abc import ABC, abstractmethod
+from base64 import b64encode
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
+from typing import Any, Final
+
+import kvorum
+from benchmarks.large.plan import check_count
+from benchmarks.requests.dynamodb_client import Servers, request
+from benchmarks.requests.dynamodb_throughput import TABLE
+from kvorum.overrides import override
+
+BATCH: Final = 1000
+PARALLEL_CALLS: Final = 3
+
+
+class DataSet(ABC):
+    """One large table, whose records are numbered."""
+
+    # The approximate size of a record in the write buffer, and in the files of each engine.
+    buffered_bytes: int
+    file_bytes: dict[str, int]
+
+    def __init__(self, client: kvorum.Client, dynamodb: Servers) -> None:
+        self._client = client
+        self._dynamodb = dynamodb
+
+    @abstractmethod
+    def create(self) -> None: ...
+
+    @abstractmethod
+    def drop(self) -> None: ...
+
+    @abstractmethod
+    def read(self, numbers: Sequence[int]) -> None:
+        """Read records, and raise an exception if one is missing."""
+
+    @abstractmethod
+    def _write_batch(self, numbers: list[int]) -> None: ...
+
+    def write(self, numbers: Iterable[int]) -> None:
+        remaining = iter(numbers)
+        with ThreadPoolExecutor(PARALLEL_CALLS) as threads:
+            while any(batches := [list(islice(remaining, BATCH)) for _ in range(PARALLEL_CALLS)]):
+                list(threads.map(self._write_batch, filter(None, batches)))
+
+
+class NativeRecords(DataSet):
+    """Values of 200 bytes in a last-writer-wins table."""
+
+    buffered_bytes = 400
+    file_bytes = {"lmdb": 560, "rocksdb": 300}
+
+    @override
+    def create(self) -> None:
+        self._client.create_table("large", resolution="lww")
+
+    @override
+    def drop(self) -> None:
+        self._client.drop_table("large")
+
+    @override
+    def read(self, numbers: Sequence[int]) -> None:
+        for first in range(0, len(numbers), 100):
+            keys = [f"key {number}" for number in numbers[first : first + 100]]
+            found = self._client.table("large").get_many(keys)
+            check_count("a read", sum(map(bool, found)), len(keys))
+
+    @override
+    def _write_batch(self, numbers: list[int]) -> None:
+        records = {f"key {number}": os.urandom(200) for number in numbers}
+        self._client.table("large").put_many(records, retry=True)
+
+
+class Items(DataSet):
+    """DynamoDB items of 2 kB."""
+
+    buffered_bytes = 4600  # An item and its Raft log entry.
+    file_bytes = {"lmdb": 4400, "rocksdb": 2000}
+
+    @override
+    def create(self) -> None:
+        self._dynamodb.call("CreateTable", **TABLE)
+
+    @override
+    def drop(self) -> None:
+        self._dynamodb.call("DeleteTable", TableName=TABLE["TableName"])
+
+    @override
+    def read(self, numbers: Sequence[int]) -> None:
+        name = TABLE["TableName"]
+        gets = [request("GetItem", TableName=name, Key=_key(number)) for number in numbers]
+        check_count("the failed gets", self._dynamodb.measure(gets).failed, 0)
+        found = [self._dynamodb.call("GetItem", TableName=name, Key=_key(numbers[0]))]
+        check_count("a read", sum("Item" in response for response in found), 1)
+
+    @override
+    def _write_batch(self, numbers: list[int]) -> None:
+        items = [
+            _key(number) | {"text": {"S": b64encode(os.urandom(1500)).decode()}}
+            for number in numbers
+        ]
+        self._dynamodb.put_all(str(TABLE["TableName"]), items)
+
+
+def _key(number: int) -> dict[str, Any]:
+    return {"id": {"S": f"key {number}"}}
+
+
+DATA_SETS: Final[dict[str, type[DataSet]]] = {"native": NativeRecords, "items": Items}
