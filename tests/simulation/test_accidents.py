@@ -46,6 +46,14 @@ def test_seed_that_damages_every_owner_of_a_partition_passes(seed):
     assert Run(draw_repair(seed)).run() == []
 
 
+def test_rolled_back_node_keeps_the_records_that_a_refilling_owner_has_not_received():
+    run = Run(draw_repair(7500455))
+    assert run.run() == []
+    machine = run.world.machines[1]
+    assert machine.repair.report.is_in_place
+    assert machine.process.node.stale_copies.count
+
+
 def refills_without_a_handover(patch):
     patch.setattr(Handover, "is_finished", lambda self: True)
     patch.setattr(RefillSurvey, "verdict", lambda self, responses: Verdict.REFILL)

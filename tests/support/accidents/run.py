@@ -225,12 +225,15 @@ class Run:
     @property
     def _needs_review(self):
         """Whether a refill waits for an operator. Those of other nodes wait for that one."""
-        damaged = [one.node for one in self.world.running if one.machine.repair.report.is_in_place]
-        # A node whose log has been rolled back does not wait for a review.
-        return any(
-            node.stale_copies.count
-            and not (node.refills.has_lost_state or node.rollbacks.detected_at)
-            for node in damaged
+        damaged = [one for one in self.world.running if one.machine.repair.report.is_in_place]
+        return any(one.node.stale_copies.count and not self._may_discard(one) for one in damaged)
+
+    def _may_discard(self, process):
+        """Return whether a node whose log was rolled back can rely on an undamaged owner."""
+        node, faults = process.node, self.faults
+        damaged = faults.forgetful.union(*faults.touched.values()) | {node.me}
+        return (node.refills.has_lost_state or node.rollbacks.detected_at) and not any(
+            set(entry.owners) <= damaged for entry in self.world.ring.entries
         )
 
     @property
@@ -263,7 +266,7 @@ class Run:
 
     def _check_value(self, name, key, value):
         expected = self.expected[name][key]
-        damaged = self._touched_replicas(name, key) | self.faults.lost_logs
+        damaged = self._touched_replicas(name, key) | self.faults.lost_logs | self.faults.emptied
         if value == expected or len(damaged) >= (1 if name == "one" else 2):
             return
         aside = SPACE_ASIDE + self._row_key(name, key)

@@ -20,6 +20,19 @@ class Handover:
         self._was_finished = False
         # A description of the data that keeps the handover from finishing, or an empty string.
         self.obstacle = ""
+        # Whether the survey has seen a partition of which no other owner had a complete replica.
+        self.had_last_replica = False
+
+    @property
+    def _needs_review(self) -> bool:
+        """Whether records that were set aside may be the only replicas of live values.
+
+        A node that has forgotten a reap round sets aside deleted values. But only a complete
+        replica shows that a value was deleted.
+        """
+        core = self._core
+        is_rolled_back = core.refills.has_lost_state or core.rollbacks.detected_at
+        return bool(core.stale_copies.count) and (self.had_last_replica or not is_rolled_back)
 
     @property
     def can_serve(self) -> bool:
@@ -56,10 +69,7 @@ class Handover:
             return False
         if core.hints.count:
             self.obstacle = "this node must first deliver its hinted writes"
-        elif core.stale_copies.count and not (
-            core.refills.has_lost_state or core.rollbacks.detected_at
-        ):
-            # A node that has forgotten a reap round sets aside values that are deleted.
+        elif self._needs_review:
             self.obstacle = (
                 "this node has set records aside that no other owner has; review them with "
                 "`kvorum aside list`, and then restore or discard them"

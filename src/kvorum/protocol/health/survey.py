@@ -66,6 +66,7 @@ class RunningNode(Protocol):
     """The interface through which the survey controls a node that runs on damaged files."""
 
     obstacle: str
+    had_last_replica: bool
 
     @property
     def can_serve(self) -> bool:
@@ -155,6 +156,8 @@ class RefillSurvey:
         )
         damaged = [member for member, one in given.items() if one.code != INTACT]
         node = self._node
+        if node is not None and owners <= current and not self._has_sources(given):
+            node.had_last_replica = True
         if node is None:
             if are_complete:
                 return Verdict.REFILL
