@@ -16,7 +16,7 @@ from kvorum.model.quorum import Durability
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
-from kvorum.simulator.run import run_plan
+from kvorum.simulator.run import run_plan, run_seed
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
@@ -45,9 +45,8 @@ def test_guarantees_hold_when_machines_fail() -> None:
 
 def test_loss_of_a_machine_with_all_replicas_of_an_older_placement_is_excused() -> None:
     """A join moves the last other replica to that machine, because nobody has run ``spread``."""
-    plan = draw_machines(93000002)
-    assert plan.placed_by_node
-    assert not run_plan(plan).failures
+    assert draw_machines(93000002).placed_by_node
+    assert not run_seed(93000002, draw_machines).failures
 
 
 def draw_cut_off_machine(seed: int) -> Plan:

@@ -11,7 +11,7 @@ from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, TOO_MANY_IN_FLIGHT, UNKNOW
 from kvorum.protocol.outcomes import refuse
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.simulator.plans.plan import FIRST_CLIENT
-from kvorum.simulator.run import run_plan
+from kvorum.simulator.run import run_plan, run_seed
 from kvorum.simulator.runtime import network
 from kvorum.testing import Cluster
 from tests.support.plans import draw_frozen_node
@@ -279,3 +279,8 @@ def test_client_with_weak_quorums_does_not_conflict_with_itself_beside_a_slow_no
 @pytest.mark.parametrize("seed", range(8))
 def test_plans_with_a_frozen_node_pass(seed):
     assert run_plan(draw_frozen_node(seed, lww=seed % 2 == 0)).failures == []
+
+
+@pytest.mark.long
+def test_puts_that_resume_together_respect_the_limit_on_open_requests():
+    assert run_seed(109109).failures == []
