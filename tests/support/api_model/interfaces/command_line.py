@@ -92,6 +92,9 @@ class CommandLine:
         is_map = isinstance(written, dict)
         if removed and (written or ttl_seconds):
             return NotImplemented
+        # `kvorum add` refuses an object, which a client without its model could not put in a set.
+        if not is_map and any(isinstance(one, dict) for one in written):
+            return NotImplemented
         if removed:
             return self._on_key("delete", place, *(removed if is_map else map(json.dumps, removed)))
         if is_map:
