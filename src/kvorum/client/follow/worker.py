@@ -48,7 +48,7 @@ OPEN_KEYS_MAX: Final = 2 * CANDIDATES_MAX
 OPEN_BYTES_MAX: Final = 256 << 10
 # A confirmed batch is removed from the lease after this time, unless the next batch replaces it.
 CLOSE_DELAY_US: Final = 500_000
-PACED_GETS: Final = 16  # Under a rate limit, this many gets are sent together: two for each key.
+PACED_GETS: Final = 8  # Under a rate limit, this many gets are sent together: two for each key.
 # This is shorter than the default, because a consumer also pauses while a change is on its way.
 SHORTEST_PAUSE_US: Final = 20_000
 RETRYABLE: Final = (*TRANSIENT_ERRORS, UnknownTable)  # A node may not have heard of a table yet.
