@@ -14,7 +14,7 @@ SOURCE = Path(kvorum.__file__).parents[1]
 
 
 @requires("linux")
-@requires("gcc")
+@requires("compiler")
 @pytest.mark.timeout(600)
 def test_rates_benchmark_measures_native_and_dynamodb_loads():
     loads = ("idle", "get, at 500 a second", "put, saturated", "PutItem")

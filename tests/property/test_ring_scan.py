@@ -39,6 +39,7 @@ class FakeNodes:
         self.queries = 0
         ring = SimpleNamespace(
             partitions=PARTITIONS,
+            replica_groups=1,
             partition_of_engine_key=partition_of,
             partition_range=lambda partition: partition_range(partition, SHIFT),
         )

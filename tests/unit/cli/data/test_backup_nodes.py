@@ -39,7 +39,7 @@ def test_backup_service_keeps_its_credentials_when_node_addresses_change(cluster
     tracker.connect()
     tracker.connect()
     assert len(tried[-1].addresses) == 3
-    assert tried[-1][1:] == (True, b"\x30\x00", "backup.1", KEY)
+    assert tried[-1][1:] == (True, b"\x30\x00", "backup.1", KEY, "")
 
 
 def test_backup_service_refuses_a_different_cluster_at_the_same_addresses(cluster, monkeypatch):

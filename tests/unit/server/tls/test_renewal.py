@@ -78,4 +78,5 @@ def test_checks_are_repeated_by_the_driver(tmp_path: Path) -> None:
     node = secure_node(tmp_path, "a", FILE, COMPANY)
     driver = Mock()
     node.start(driver)
-    assert driver.repeat.call_args.args[1] == node._check_certificate
+    repeated = [call.args[1] for call in driver.repeat.call_args_list]
+    assert repeated == [node._check_certificate, node._note_clients]

@@ -157,6 +157,7 @@ def test_scan_of_close_runs_reads_ahead_and_returns_only_their_rows(engine, monk
 
 
 def test_read_ahead_reads_each_stored_key(engine, monkeypatch):
+    compact(engine)  # Rows in a memtable need no read.
     keys, read = [key for key, _ in ROWS[:100]], []
     monkeypatch.setattr(engine, "get_in_thread", read.append)
     engine.read_ahead([*keys, b"\2absent"])
