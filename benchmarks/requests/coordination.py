@@ -66,6 +66,8 @@ class _StubEnvironment(Environment):
         self.on_demand = {}
         self.large_bytes = config.large_bytes
         self.latencies = []
+        self.last_sample_began = -1
+        self.bulk_puts = 0
         self.sent: deque[tuple[int, Message]] = deque()  # (target member, message)
 
     def _links(self, members: list[int], config: NodeConfig) -> dict[int, Link]:
