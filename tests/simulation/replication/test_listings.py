@@ -84,7 +84,7 @@ def test_listings_are_complete_while_an_owner_is_stale() -> None:
 
 
 def ignores_the_records_that_an_owner_has_not_confirmed(patch: Patch) -> None:
-    patch.setattr(RecordPages, "_leave_to_gets", lambda *_: None)
+    patch.setattr(record_pages, "leave_to_gets", lambda core, query, rows, keys: rows)
 
 
 def lists_the_keys_of_one_owner(patch: Patch) -> None:

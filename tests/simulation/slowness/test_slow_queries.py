@@ -9,15 +9,17 @@ from msgspec.structs import replace
 import kvorum
 from kvorum.config import NodeConfig
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
+from kvorum.features.listing.gathered_pages import GATHERED_PAGES
 from kvorum.features.listing.key_scans import EXAMINED_MAX
 from kvorum.features.listing.record_pages import OTHER_BYTES_MAX
 from kvorum.protocol.hints.eviction import BYTES_PER_QUERY_MAX
 from kvorum.protocol.requests.duplicate_search import MOVED_TIMEOUT_US
 from kvorum.protocol.tables.table_service import TABLES_MAX
 from kvorum.testing import Cluster
-from kvorum.thresholds import KEY_PAGE_BYTES, REPLICA_READ_BYTES
+from kvorum.thresholds import KEY_PAGE_BYTES, RECORD_PAGE_BYTES, REPLICA_READ_BYTES
 from kvorum.wire.messages.consumers import CANDIDATES_MAX
 from kvorum.wire.messages.listing import ScannedRange, Standing
+from kvorum.wire.messages.record_pages import ScannedPart
 from kvorum.wire.progress import TRANSFER_US_MAX
 from tests.golden.samples import CONTROL_MESSAGES
 from tests.support.slow_links import SlowLink, random_values
@@ -28,6 +30,7 @@ PARTITIONS = 4096
 VALUE = bytes(CONFIG.value_bytes_max)
 KEY = bytes(CONFIG.partition_key_bytes_max), bytes(CONFIG.sort_key_bytes_max)
 LARGE_NUMBER = 1 << 62
+PAGE_ROWS = [(*KEY, bytes(GATHERED_PAGES * RECORD_PAGE_BYTES.value))]
 
 
 def keys_of_size(size):
@@ -78,6 +81,7 @@ CASES = {
         "PageCheckQuery",
         {"unmatched": [LARGE_NUMBER] * EXAMINED_MAX, "others": keys_of_size(OTHER_BYTES_MAX)},
     ),
+    "PagePartsResponse": Case("PagePartsQuery", {"parts": [ScannedPart(b"", PAGE_ROWS, [0], [])]}),
     "PutIdResponse": Case("PutIdQuery", {}, MOVED_TIMEOUT_US, "duplicate_search.py"),
     "ReplicaReadResponse": Case(
         "ReplicaReadQuery", {"results": [bytes(REPLICA_READ_BYTES.value), VALUE]}
