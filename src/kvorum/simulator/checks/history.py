@@ -187,7 +187,12 @@ class History(OutcomeObserver):
             self._world.formatter.forgotten(machine.name, key, old)
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
-            if not (machine.damage_to() or self._world.has_missed_its_removal(machine, partition)):
+            generation_key = SPACE_GENERATIONS + partition.to_bytes(2, "big")
+            if not (
+                machine.damage_to()
+                or machine.has_damaged(generation_key, generation_key + b"\0")
+                or self._world.has_missed_its_removal(machine, partition)
+            ):
                 self._world.fail(
                     f"set aside: {machine.name} set its records aside as stale, although it "
                     "never lost data"
