@@ -128,6 +128,7 @@ class Program(ABC):
     def replace_table(self, table):
         """Let the next step on a dropped table create a new one."""
         self._add_table(table.plan)
+        self.tables[table.name].has_reused_a_name = True
 
     # Steps.
 
@@ -169,8 +170,9 @@ class Program(ABC):
             return True
         if self.is_healthy_since(began):
             return False
-        # A fault can keep the news of a table from some nodes.
+        # A fault can keep the news of a table, or of its replacement, from some nodes and clients.
         is_new = table.creation is None or table.creation.visible_at > began
+        is_new |= table.has_reused_a_name
         is_unknown_yet = isinstance(error, kvorum.UnknownTable) and is_new
         return (is_unknown_yet or isinstance(error, UNAVAILABLE)) and self.excuse_failed_request()
 
