@@ -49,6 +49,12 @@ def test_loss_of_a_machine_with_all_replicas_of_an_older_placement_is_excused() 
     assert not run_seed(93000002, draw_machines).failures
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [93000818, 93000864, 93000990])
+def test_seed_with_a_hidden_generation_or_a_late_leave_passes(seed: int) -> None:
+    assert not run_seed(seed, draw_machines).failures
+
+
 def draw_cut_off_machine(seed: int) -> Plan:
     """Generate a plan in which clients write to a machine that is cut off and then destroyed."""
     tables = (TablePlan("default", 2, 2, Durability.QUORUM),)

@@ -129,6 +129,8 @@ class WritabilityChecker:
             world.network.cut(self._cuts)
             return
         for machine in away:
+            if machine.has_left:
+                continue  # It is shutting down, and nothing would resume it afterwards.
             machine.should_run = False
             if self._failure_kind == STOPPED and machine.process is not None:
                 machine.pause()
