@@ -310,7 +310,7 @@ class Machine:
 
     def resume(self) -> None:
         """Resume a paused process, unless the machine is meant to remain unavailable."""
-        if self.should_run and self.paused:
+        if (self.should_run or self.has_left) and self.paused:
             self.paused = False
             jobs, self.when_resumed = self.when_resumed, []
             if self.process is not None:
