@@ -99,7 +99,7 @@ def counted(site: Site, kind: str) -> float:
 def check_for_forgotten_clients(
     site: Site, kind: str, forgotten: Callable[[], object], bystanders: Bystanders
 ) -> None:
-    """Check that the counter stands still with updated clients, but shows a single short visit."""
+    """Check that the counter ignores updated clients, but shows a single short visit."""
 
     def stands_still() -> bool:
         before = counted(site, kind)

@@ -38,7 +38,7 @@ class Consumer(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ConsumerState(NamedTuple):
-    """What consumers have stored in tables, as opposed to what the nodes know about follow()."""
+    """The state that consumers store in tables, as opposed to the nodes' state for follow()."""
 
     readers: list[Consumer]  # The readers of logs.
     dead_letters: LetterCounts | None  # None if they cannot be counted.

@@ -48,7 +48,7 @@ class NodeDriver:
         self.dirty: list[Connection] = []
         self.accepted = Listener(self, node.config)
         # The event loop's timers with their deadlines, earliest last. A request's short timer is
-        # usually canceled again, and the longer one below it then need not be set anew.
+        # usually canceled again, and the longer one below it then need not be set again.
         self._timers: list[tuple[int, TimerHandle]] = []
         self._has_postponed_timers = False
         self._is_stopped = False

@@ -22,7 +22,7 @@ class ClientWatch:
     def __init__(self, env: Environment) -> None:
         self._env = env
         self.counts = Counter[str]()  # How often each kind of client was noted.
-        self._logged: set[tuple[str, ...]] = set()  # What has been logged in the current minute.
+        self._logged: set[tuple[str, ...]] = set()  # The events logged in the current minute.
         self._minute = 0
 
     def note(self, kind: str, peer: str, **detail: str) -> None:
