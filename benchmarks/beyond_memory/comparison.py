@@ -1,7 +1,8 @@
 """Measure nodes whose files far exceed their memory, and compare with a tenth of the data.
 
-Three nodes are loaded without a limit. They are then restarted with a cold page cache, each in a
-control group that limits its memory, including the page cache. Each step runs once, at each size:
+Nearly all records are written directly into the files of three stopped nodes. These then start with
+a cold page cache, each in a control group that limits its memory, including the page cache. Each
+step runs once, at each size:
 
   small table  lists 5,000 records of another table, whose records lie between the others
   get          reads 5,000 random records
@@ -41,8 +42,8 @@ def _measure(plan: Plan, megabytes: int, console: Console) -> Run:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         one = Run(stack, plan, megabytes, folder)
         console.log(f"loading {one.records:,} records")
-        one.load()
-        console.log(f"a node has {one.file_bytes / 1e6:,.0f} MB: {one.figures['load']}")
+        one.load(console.log)
+        console.log(f"a node has {one.file_bytes / 1e6:,.0f} MB")
         for step in plan.steps:
             one.run(step)
             console.log(f"{step}: {one.figures[step]}")

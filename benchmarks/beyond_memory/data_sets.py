@@ -1,6 +1,7 @@
 """The two kinds of records of the benchmark. Their values are random, and hardly compress."""
 
 import os
+import re
 from abc import ABC, abstractmethod
 from base64 import b64encode
 from collections.abc import Iterable, Sequence
@@ -16,6 +17,12 @@ from kvorum.overrides import override
 
 BATCH: Final = 1000
 PARALLEL_CALLS: Final = 3
+NAME: Final = re.compile(rb"key \d{9}")  # Matches the results of ``name_of``.
+
+
+def name_of(number: int) -> str:
+    """Return the key of a record. All keys have the same length."""
+    return f"key {number:09}"
 
 
 class DataSet(ABC):
@@ -38,6 +45,14 @@ class DataSet(ABC):
     @abstractmethod
     def read(self, numbers: Sequence[int]) -> None:
         """Read records, and raise an exception if one is missing."""
+
+    @abstractmethod
+    def new_value(self) -> bytes:
+        """Return the random part of a record."""
+
+    @abstractmethod
+    def around_value(self, stored: bytes) -> tuple[bytes, bytes]:
+        """Return the parts of a stored record before and after its random part."""
 
     @abstractmethod
     def _write_batch(self, numbers: list[int]) -> None: ...
@@ -66,13 +81,21 @@ class NativeRecords(DataSet):
     @override
     def read(self, numbers: Sequence[int]) -> None:
         for first in range(0, len(numbers), 100):
-            keys = [f"key {number}" for number in numbers[first : first + 100]]
+            keys = [name_of(number) for number in numbers[first : first + 100]]
             found = self._client.table("large").get_many(keys)
             check_count("a read", sum(map(bool, found)), len(keys))
 
     @override
+    def new_value(self) -> bytes:
+        return os.urandom(200)
+
+    @override
+    def around_value(self, stored: bytes) -> tuple[bytes, bytes]:
+        return stored[:-200], b""
+
+    @override
     def _write_batch(self, numbers: list[int]) -> None:
-        records = {f"key {number}": os.urandom(200) for number in numbers}
+        records = {name_of(number): self.new_value() for number in numbers}
         self._client.table("large").put_many(records, retry=True)
 
 
@@ -99,16 +122,22 @@ class Items(DataSet):
         check_count("a read", sum("Item" in response for response in found), 1)
 
     @override
+    def new_value(self) -> bytes:
+        return b64encode(os.urandom(1500))
+
+    @override
+    def around_value(self, stored: bytes) -> tuple[bytes, bytes]:
+        head, marker, rest = stored.partition(b'"text":{"S":"')
+        return head + marker, rest[rest.index(b'"') :]
+
+    @override
     def _write_batch(self, numbers: list[int]) -> None:
-        items = [
-            _key(number) | {"text": {"S": b64encode(os.urandom(1500)).decode()}}
-            for number in numbers
-        ]
+        items = [_key(number) | {"text": {"S": self.new_value().decode()}} for number in numbers]
         self._dynamodb.put_all(str(TABLE["TableName"]), items)
 
 
 def _key(number: int) -> dict[str, Any]:
-    return {"id": {"S": f"key {number}"}}
+    return {"id": {"S": name_of(number)}}
 
 
 DATA_SETS: Final[dict[str, type[DataSet]]] = {"native": NativeRecords, "items": Items}

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
@@ -15,6 +15,7 @@ from unittest.mock import patch
 import psutil
 
 import kvorum
+from benchmarks.beyond_memory.copied_records import add_copies
 from benchmarks.beyond_memory.data_sets import DATA_SETS
 from benchmarks.beyond_memory.memory_limit import MemoryLimit
 from benchmarks.harness.clusters import NODES, Cluster, ClusterFailed, local_topology
@@ -38,6 +39,8 @@ POLL_SECONDS: Final = 0.2
 FLUSH_FRACTION: Final = 8
 IDLE_SHARE: Final = 0.03  # A node is idle if it uses less than this share of a core for a second.
 SETTLE_SECONDS_MAX: Final = 60.0
+# So many records are written through the API, in order to have one to copy in every partition.
+ORIGINALS_PER_PARTITION: Final = 20
 STEPS: Final = (
     "small table", "get", "put", "restart", "catch-up", "backup", "refill", "join", "drop",
 )  # fmt: skip
@@ -71,7 +74,7 @@ class Figures(NamedTuple):
 
 
 class Run:
-    """Loads a cluster without a memory limit, and then runs the steps with that limit."""
+    """Fills a cluster without a memory limit, and then runs the steps with that limit."""
 
     def __init__(self, stack: ExitStack, plan: Plan, megabytes: int, folder: Path) -> None:
         self._plan = plan
@@ -82,7 +85,8 @@ class Run:
             for name in ("a", "b", VICTIM, NEWCOMER)
             if plan.memory_megabytes
         }
-        topology = local_topology(plan.partitions, Durability.ONE)
+        self._is_limited = False
+        self._topology = topology = local_topology(plan.partitions, Durability.ONE)
         used = {member.port for member in topology.members}
         api, self._newcomer_port = [port for port in free_ports(NODES + 2) if port not in used][:2]
         settings = {"FLUSH_BYTES": plan.flush_bytes, "OVERLAY_BYTES_MAX": 4 * plan.flush_bytes}
@@ -102,27 +106,30 @@ class Run:
         self.file_bytes = 0
         self.figures: dict[str, Figures] = {}
 
-    def load(self) -> None:
-        """Write the records, and restart the nodes under their limits, with a cold cache."""
+    def load(self, on_progress: Callable[[str], None]) -> None:
+        """Create the records, and restart the nodes under their limits, with a cold cache."""
         self._data.create()
         self._client.create_table("small", resolution="lww")
         small = {f"key {number}": os.urandom(200) for number in range(self._plan.requests)}
         self._client.table("small").put_many(small)
-        with self._measuring("load", self.records):
-            self._data.write(range(self.records))
-            for node in self._nodes:
-                self._wait_for(node, self._has_all_records)
-        for is_last in (False, True):  # The first start flushes the write-ahead logs.
-            for node in self._nodes:
-                node.request_stop()
+        originals = ORIGINALS_PER_PARTITION * self._plan.partitions
+        self.records = max(self.records, originals)
+        self._data.write(range(originals))
+        self._settle()
+        with self._stopped():
+            pass  # A start flushes the write-ahead log.
+        with self._stopped():
+            directories = [node.data for node in self._cluster.processes.values()]
+            copies = range(originals, self.records)
+            add_copies(
+                self._topology, self._plan.engine, directories, self._data, copies, on_progress
+            )
+        for node in self._nodes:
+            self._wait_for(node, self._has_all_records)
+        with self._stopped():
             for node in self._cluster.processes.values():
-                node.wait()
-                if is_last:
-                    evict_page_cache(node.data)
-            for node in self._cluster.processes.values():
-                self._start(node)
-            self._cluster.wait_until_ready(whole=True)
-            self._settle()
+                evict_page_cache(node.data)
+            self._is_limited = bool(self._limits)
         self.file_bytes = max(disk_bytes(node.data) for node in self._nodes)
 
     def run(self, step: str) -> None:
@@ -208,20 +215,30 @@ class Run:
     def _has_all_records(self, status: StatusAnswer) -> bool:
         return _counts_for_reads(status) and status.records >= self.records + self._plan.requests
 
+    @contextmanager
+    def _stopped(self) -> Iterator[None]:
+        for node in self._nodes:
+            node.request_stop()
+        for node in self._cluster.processes.values():
+            node.wait()
+        yield
+        for node in self._cluster.processes.values():
+            self._start(node)
+        for node in self._nodes:
+            self._wait_for(node, _counts_for_reads)
+        self._settle()
+
     def _start(self, node: NodeProcess) -> None:
         node.start()
         self._limit(node)
 
     def _limit(self, node: NodeProcess) -> None:
-        if self._limits:
+        if self._is_limited:
             self._limits[node.name].add(node.pid)
 
     def _wait_for(self, node: NodeProcess, is_done: Callable[[StatusAnswer], bool]) -> None:
-        while not node.listens():
-            node.check()
-            time.sleep(POLL_SECONDS / 10)
         timeout = ProgressTimeout(STALL_SECONDS)
-        with kvorum.connect(node.address, timeout_seconds=120) as client:
+        with _connect_once_started(node) as client:
             while not is_done(status := client.status(node.name)):
                 for other in self._cluster.processes.values():
                     if other.wanted:
@@ -259,6 +276,18 @@ class Run:
             sum(count - read.get(pid, 0) for pid, count in self._read_bytes().items()),
             memory.bytes,
         )
+
+
+def _connect_once_started(node: NodeProcess) -> kvorum.Client:
+    """Connect to a node, which opens its port before it has opened its store."""
+    deadline = time.monotonic() + STALL_SECONDS
+    while time.monotonic() < deadline:
+        node.check()
+        if node.listens():
+            with suppress(kvorum.NoNodeReachable):
+                return kvorum.connect(node.address, timeout_seconds=120)
+        time.sleep(POLL_SECONDS / 10)
+    raise ClusterFailed(f"node {node.name} does not start:\n{node.log_tail()}")
 
 
 def _counts_for_reads(status: StatusAnswer) -> bool:

@@ -222,7 +222,7 @@ def test_beyond_memory_benchmark_runs_every_step(
     plan = memory_steps.Plan(10, 0, data_set, requests=50, partitions=16)
     rows = beyond_memory.run(plan, Console(quiet=True), tmp_path)
 
-    assert [row["step"] for row in rows] == ["load", *memory_steps.STEPS]
+    assert [row["step"] for row in rows] == list(memory_steps.STEPS)
     assert all(row["cpu_ratio"] > 0 for row in rows)
 
 
