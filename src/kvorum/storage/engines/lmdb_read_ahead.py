@@ -11,6 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice, pairwise
+from operator import itemgetter
 from struct import error as struct_error
 from typing import Final
 
@@ -47,7 +48,7 @@ def request_pages(path: str, database: bytes, depth: int, scan: Scan, values: bo
     The caller must hold a read transaction, so that LMDB does not reuse the pages.
     """
     # Read-ahead is only advice. If the file is unreadable, LMDB's own read reports the error.
-    with suppress(OSError, EngineFailed, ValueError, OverflowError, struct_error):
+    with suppress(OSError, EngineFailed, IndexError, ValueError, OverflowError, struct_error):
         file = os.open(path, os.O_RDONLY)
         try:
             disable_read_ahead(file)
@@ -76,6 +77,28 @@ class _Page:
 
     def between(self, lo: bytes, hi: bytes) -> list[int]:
         """Return the nodes that hold or lead to the keys with ``lo <= key < hi``."""
+        first, end = self._span(lo, hi)
+        return self.nodes[first:end].tolist()
+
+    def divide(self, runs: Ranges) -> dict[int, Ranges]:
+        """Return the nodes of a branch that ascending runs touch, each with its runs.
+
+        A commit has a run for each key, so the page is searched once for each child, not each run.
+        """
+        children: dict[int, Ranges] = {}
+        at = 0
+        while at < len(runs):
+            first, end = self._span(*runs[at])
+            for node in self.nodes[first:end]:
+                children.setdefault(node, []).append(runs[at])
+            beyond = len(runs)
+            if end < len(self.nodes):
+                beyond = bisect_right(runs, self.key(self.nodes[end]), at + 1, key=itemgetter(1))
+            children[self.nodes[end - 1]] += runs[at + 1 : beyond]
+            at = beyond
+        return children
+
+    def _span(self, lo: bytes, hi: bytes) -> tuple[int, int]:
         if self.flags & BRANCH:
             # The first node of a branch has no key, and leads to everything below the second.
             first = bisect_right(self.nodes, lo, 1, key=self.key) - 1
@@ -85,7 +108,7 @@ class _Page:
         else:
             first = bisect_left(self.nodes, lo, key=self.key)
             end = bisect_left(self.nodes, hi, first, key=self.key)
-        return self.nodes[first:end].tolist()
+        return first, end
 
 
 class _TreeWalk:
@@ -137,11 +160,8 @@ class _TreeWalk:
                 page = self._page(number)
                 if not page.flags & BRANCH:
                     return  # A commit has changed the depth of the tree.
-                children: dict[int, Ranges] = {}
-                for run in runs:
-                    for node in self._nodes(page, run):
-                        children.setdefault(node, []).append(run)
-                for node, child_runs in children.items():
+                children = page.divide(runs).items()
+                for node, child_runs in reversed(children) if self._scan.reverse else children:
                     yield page.child(node), child_runs
 
     def _visit_leaves(self, leaves: _Level) -> None:

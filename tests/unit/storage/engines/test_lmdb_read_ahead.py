@@ -2,7 +2,9 @@
 
 import os
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -57,3 +59,28 @@ def test_pages_of_scattered_keys_are_requested_together(
             engine.commit([], [], [(key, b"new") for key, _ in wanted])
     counts = [sum(value in batch for _, value in wanted) for batch in batches]
     assert [count for count in counts if count] == [32, 32, 32, 4]
+
+
+def test_branch_is_divided_as_if_each_run_were_searched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    divide, divided = lmdb_read_ahead._Page.divide, []
+
+    def compared(page, runs):
+        expected = {}
+        for run in runs:
+            for node in page.between(*run):
+                expected.setdefault(node, []).append(run)
+        divided.append(list(divide(page, runs).items()) == list(expected.items()))
+        return expected
+
+    monkeypatch.setattr(lmdb_read_ahead._Page, "divide", compared)
+    with closing(LmdbEngine(str(tmp_path))) as engine:
+        engine.commit([], [], [(b"%05d" % n, bytes(500)) for n in range(10_000)])
+        for count in (2, 20, 600, 8000):
+            ends = [b"%05d" % n for n in sorted(Random(count).sample(range(10_100), count))]
+            engine.scan_in_thread(list(pairwise(ends))[::2], 10_000, False, 1 << 30)
+            engine.scan_in_thread(list(pairwise(ends)), 10_000, False, 1 << 30)
+            engine.read_ahead(ends)
+    assert len(divided) > 20
+    assert all(divided)
