@@ -6,7 +6,7 @@ The records of a partition are inserted in random order, which fills LMDB's page
 """
 
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -19,60 +19,88 @@ from kvorum.model.key_hashing import (
     partition_shift,
     table_id_of,
 )
-from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, partition_key_of, with_local_dot
+from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.disk.datadir import STORE_FOLDER, used_folder
 from kvorum.server.disk.engine_registry import open_engine
-from kvorum.storage.engine import Engine
+from kvorum.server.disk.stored_node import stored_identity
+from kvorum.storage.engine import Engine, Rows
+from kvorum.storage.expected_rows import SECTION
 from kvorum.storage.identity import CHECKPOINT_FILE
-from kvorum.storage.summary import BEYOND_SUMMARY
-from kvorum.storage.write_buffer import add_checksum, strip_checksum
+from kvorum.storage.summary import Changes, RecordChange, Summary, SummaryReplay, SummaryWriter
+from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
+
+
+class _StoppedNode:
+    """The engine of a node that has stopped cleanly, and the summary of its records."""
+
+    def __init__(self, directory: Path) -> None:
+        identity = stored_identity(directory)
+        assert identity is not None
+        self._nonce = bytes.fromhex(identity.nonce)
+        # The next start would prefer the checkpoint's Merkle trees to those of the summary.
+        (directory / STORE_FOLDER / CHECKPOINT_FILE).unlink()
+        self.engine = open_engine(identity.engine, str(used_folder(directory, identity.engine)), "")
+        replay = SummaryReplay(WriteBuffer(self.engine), 0)
+        replay.read_summary([self._nonce])
+        assert replay.stored is not None
+        self.summary, self._position = replay.stored, replay.position
+
+    def replace_summary(self, summary: Summary) -> None:
+        summary = summary | {SECTION: self.summary[SECTION]}  # It describes the node's own state.
+        SummaryWriter(self._nonce, None).on_open(self.engine, summary, self._position)
+
+    def close(self) -> None:
+        self.engine.close()
 
 
 def add_copies(
     topology: Topology,
-    engine_name: str,
     directories: Sequence[Path],
     data: DataSet,
     numbers: range,
     on_progress: Callable[[str], None],
 ) -> None:
-    """Add the records ``numbers`` to all nodes. Each partition must have a flushed record."""
-    partitions = len(topology.partitions)
-    shift = partition_shift(partitions)
+    """Add the records ``numbers`` to nodes that have equal records, with some in each partition."""
+
+    def write() -> Changes:
+        partitions = len(topology.partitions)
+        for done, rows in enumerate(_copies(topology, nodes[0].engine, data, numbers), 1):
+            checked = [(key, add_checksum(key, stored)) for key, stored in rows]
+            for node in nodes:
+                node.engine.commit([], [], checked)
+            yield from (RecordChange(key, None, stored) for key, stored in rows)
+            if 4 * done % partitions == 0:
+                on_progress(f"{done} of {partitions} partitions are filled")
+
     with ExitStack() as stack:
-        engines = [
-            stack.enter_context(
-                closing(open_engine(engine_name, str(used_folder(directory, engine_name)), ""))
-            )
-            for directory in directories
+        nodes = [stack.enter_context(closing(_StoppedNode(one))) for one in directories]
+        summary = update_summary(nodes[0].summary, write())
+        assert summary is not None
+        for node in nodes:
+            node.replace_summary(summary)
+
+
+def _copies(topology: Topology, engine: Engine, data: DataSet, numbers: range) -> Iterator[Rows]:
+    """Yield the new records of each partition."""
+    shift = partition_shift(len(topology.partitions))
+    key, sample = _original(engine, 0, shift)
+    table_id, prefix = table_id_of(key), NAME.sub(b"", partition_key_of(sample))
+
+    def key_of(name: bytes) -> bytes:
+        return engine_key(topology.hash_key, table_id, prefix + name, b"")
+
+    by_partition = [array("I") for _ in topology.partitions]
+    for number in numbers:
+        by_partition[partition_of_key(key_of(name_of(number).encode()), shift)].append(number)
+    for partition, members in enumerate(by_partition):
+        _, original = _original(engine, partition, shift)
+        old_name = partition_key_of(original).removeprefix(prefix)
+        head, tail = data.around_value(original)
+        names = [name_of(number).encode() for number in members]
+        yield [
+            (key_of(name), head.replace(old_name, name) + data.new_value() + tail) for name in names
         ]
-        key, sample = _original(engines[0], 0, shift)
-        table_id, prefix = table_id_of(key), NAME.sub(b"", partition_key_of(sample))
-
-        def key_of(name: bytes) -> bytes:
-            return engine_key(topology.hash_key, table_id, prefix + name, b"")
-
-        by_partition = [array("I") for _ in range(partitions)]
-        for number in numbers:
-            by_partition[partition_of_key(key_of(name_of(number).encode()), shift)].append(number)
-        for partition, members in enumerate(by_partition):
-            _, original = _original(engines[0], partition, shift)
-            old_name = partition_key_of(original).removeprefix(prefix)
-            head, tail = data.around_value(original)
-            rows = []
-            for number in members:
-                name = name_of(number).encode()
-                key, copy = key_of(name), head.replace(old_name, name) + data.new_value() + tail
-                rows.append((key, add_checksum(key, copy)))
-            for engine in engines:
-                engine.commit([], [], rows)
-            if (partition + 1) * 4 % partitions == 0:
-                on_progress(f"{partition + 1} of {partitions} partitions are filled")
-        # Without these two, the next start computes its Merkle trees from the records.
-        for engine, directory in zip(engines, directories, strict=True):
-            engine.commit([(KEY_SUMMARY, BEYOND_SUMMARY)], [], [])
-            (directory / STORE_FOLDER / CHECKPOINT_FILE).unlink()
 
 
 def _original(engine: Engine, partition: int, shift: int) -> tuple[bytes, bytes]:

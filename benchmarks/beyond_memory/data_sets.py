@@ -1,12 +1,12 @@
 """The two kinds of records of the benchmark. Their values are random, and hardly compress."""
 
-import os
 import re
 from abc import ABC, abstractmethod
 from base64 import b64encode
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
+from random import randbytes
 from typing import Any, Final
 
 import kvorum
@@ -87,7 +87,7 @@ class NativeRecords(DataSet):
 
     @override
     def new_value(self) -> bytes:
-        return os.urandom(200)
+        return randbytes(200)
 
     @override
     def around_value(self, stored: bytes) -> tuple[bytes, bytes]:
@@ -123,7 +123,7 @@ class Items(DataSet):
 
     @override
     def new_value(self) -> bytes:
-        return b64encode(os.urandom(1500))
+        return b64encode(randbytes(1500))
 
     @override
     def around_value(self, stored: bytes) -> tuple[bytes, bytes]:

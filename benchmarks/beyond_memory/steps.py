@@ -41,6 +41,7 @@ IDLE_SHARE: Final = 0.03  # A node is idle if it uses less than this share of a 
 SETTLE_SECONDS_MAX: Final = 60.0
 # So many records are written through the API, in order to have one to copy in every partition.
 ORIGINALS_PER_PARTITION: Final = 20
+FLUSHED_BYTES_MAX: Final = 50_000  # A write buffer that is smaller than this has been flushed.
 STEPS: Final = (
     "small table", "get", "put", "restart", "catch-up", "backup", "refill", "join", "drop",
 )  # fmt: skip
@@ -115,15 +116,17 @@ class Run:
         originals = ORIGINALS_PER_PARTITION * self._plan.partitions
         self.records = max(self.records, originals)
         self._data.write(range(originals))
+        for node in self._nodes:
+            self._wait_for(node, lambda status: status.records >= originals + len(small))
         self._settle()
         with self._stopped():
             pass  # A start flushes the write-ahead log.
+        for node in self._nodes:
+            self._wait_for(node, lambda status: status.overlay_bytes < FLUSHED_BYTES_MAX)
         with self._stopped():
             directories = [node.data for node in self._cluster.processes.values()]
             copies = range(originals, self.records)
-            add_copies(
-                self._topology, self._plan.engine, directories, self._data, copies, on_progress
-            )
+            add_copies(self._topology, directories, self._data, copies, on_progress)
         for node in self._nodes:
             self._wait_for(node, self._has_all_records)
         with self._stopped():
