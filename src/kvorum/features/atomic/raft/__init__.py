@@ -131,7 +131,8 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
     clock, but the leader's time decides when values expire (``protocol/clock_monitor.py``).
     Trace: ``owners_disagree_about_the_time``.
 
-17. **A new entry goes at once only to a majority.** The other followers get the entries of all
-    groups in one batch, at most 25 ms later, or as soon as a commit is late (``leader.py``).
+17. **A busy node sends a new entry at once only to a majority.** The other followers get the
+    entries of all groups in one batch, at most 25 ms later, or as soon as a commit is late
+    (``leader.py``).
     Traces: ``third_owner_gets_batches``, ``chosen_follower_stalls``.
 """

@@ -68,7 +68,7 @@ class RaftGroups:
     """This node's replicas of all Raft groups. There is one group for each partition."""
 
     __slots__ = (
-        "_core", "_deferral_timer", "_deferring", "_known_terms", "_remote_logs",
+        "_busy_until", "_core", "_deferral_timer", "_deferring", "_known_terms", "_remote_logs",
         "_reported_terms", "_started_at", "_stored_states", "active_leaders", "active_logs",
         "conditions", "cross_checks", "env", "leaders", "logs", "may_defer", "me",
         "primary_region", "replica_sets", "retention", "ring", "state_machine", "when_durable",
@@ -108,6 +108,7 @@ class RaftGroups:
         # The leaders that have deferred entries for some follower, by partition.
         self._deferring: dict[int, RaftLeader] = {}
         self.may_defer = True  # False while the node is stopping.
+        self._busy_until = 0  # Until this time, a new entry closely follows the previous one.
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in core.store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
@@ -419,6 +420,16 @@ class RaftGroups:
         # A full link delays responses, and an election would void the entries on their way.
         is_link_slow = link.progress.any_connection.is_advancing(self.env.now)
         return NO_LEADER_ID if link.state == OVERDUE and not is_link_slow else leader_id
+
+    def offer_for_batch(self) -> bool:
+        """Note a new entry, and return whether it may be deferred.
+
+        A batch with a single entry would only add a timer and a wake-up. An entry is therefore
+        deferred only if this node has recently appended another, in any group.
+        """
+        now = self.env.now
+        is_busy, self._busy_until = now < self._busy_until, now + DEFERRED_US_MAX
+        return is_busy and self.may_defer
 
     def on_deferred(self, leader: RaftLeader) -> None:
         """Schedule the batch that will carry a leader's deferred entries."""

@@ -10,11 +10,12 @@ committed too.
 a failure, the leader therefore *probes* the follower with an empty request before it sends many
 bytes, which might be rejected.
 
-**Deferred entries.** A new entry goes at once to the fastest followers that make a majority. The
-others get it in a batch with the entries of other groups, which saves them most of their wake-ups
-and syncs. They get it earlier if the commit is late or a follower fails. They also get it before
-any follower learns that it is committed. If the leader dies with deferred entries, a follower thus
-has an unapplied entry, which makes it start an election, and the next leader completes all logs.
+**Deferred entries.** On a busy node, a new entry goes at once only to the fastest followers that
+make a majority. The others get it in a batch with the entries of other groups, which saves them
+most of their wake-ups and syncs. They get it earlier if the commit is late or a follower fails.
+They also get it before any follower learns that it is committed. If the leader dies with deferred
+entries, a follower thus has an unapplied entry, which makes it start an election, and the next
+leader completes all logs.
 
 **Commit (section 5.4.2).** An entry of the leader's own term is committed when a majority of the
 owners has it on disk. While the partition moves, a majority of its future or former owners must
@@ -569,7 +570,9 @@ class RaftLeader:
         for key, stored in log.unapplied[-1][1]:
             self.unapplied_records[key] = stored
         groups.active_logs[log.partition] = None
-        may_defer = groups.may_defer and len(records) > 0 and len(entry) <= DEFERRED_BYTES_MAX
+        may_defer = (
+            len(records) > 0 and len(entry) <= DEFERRED_BYTES_MAX and groups.offer_for_batch()
+        )
         followers = self._defer_spare_followers(index, len(check) > 0) if may_defer else []
         self.send_entries(followers or [one for one in self.followers if one.is_current(index)])
         if not groups.when_durable.wait(_LocalSync(self, index)):
