@@ -6,16 +6,17 @@ step runs once, at each size:
 
   small table  lists 5,000 records of another table, whose records lie between the others
   get          reads 5,000 random records
+  backup       runs kvorum backup
   put          replaces random records, until the write buffer has been flushed once
   restart      starts a node after kill -9, until it counts for reads
   catch-up     does the same after the node has missed 5,000 writes
-  backup       runs kvorum backup
   refill       starts a node with an empty directory, until it has all records
   join         adds a fourth node, until it owns its share
   drop         drops the large table, until its records are gone
 
-The CPU time is that of all nodes for each request or record, until they are idle again. Private
-memory is the peak of any node. Below 540 MB of memory, the write buffer is reduced in proportion.
+The CPU time is that of all nodes for each request or record, until they are idle again. The
+restart and the catch-up exclude the verification of all records, which follows in the background.
+Private memory is the peak of any node. Below 540 MB of memory, the write buffer is reduced too.
 The benchmark needs Linux, root, and about six times the size of a node's files as free disk space.
 """
 
@@ -93,7 +94,7 @@ def command(
         int, typer.Option(min=0, help="Memory limit of each node. 0 sets none, and needs no root.")
     ] = Plan().memory_megabytes,
     data: Annotated[
-        str, typer.Option(help="native (values of 200 bytes) or items (DynamoDB items of 2 kB).")
+        str, typer.Option(help="native (values of 500 bytes) or items (DynamoDB items of 2 kB).")
     ] = Plan().data_set,
     engine: Annotated[str, typer.Option(help="lmdb or rocksdb.")] = Plan().engine,
     only: Annotated[list[str] | None, typer.Option(help="Select a step. Repeatable.")] = None,

@@ -17,6 +17,7 @@ from kvorum.overrides import override
 
 BATCH: Final = 1000
 PARALLEL_CALLS: Final = 3
+VALUE_BYTES: Final = 500
 NAME: Final = re.compile(rb"key \d{9}")  # Matches the results of ``name_of``.
 
 
@@ -65,10 +66,10 @@ class DataSet(ABC):
 
 
 class NativeRecords(DataSet):
-    """Values of 200 bytes in a last-writer-wins table."""
+    """Values of 500 bytes in a last-writer-wins table."""
 
-    buffered_bytes = 400
-    file_bytes = {"lmdb": 560, "rocksdb": 300}
+    buffered_bytes = 700
+    file_bytes = {"lmdb": 1000, "rocksdb": 580}
 
     @override
     def create(self) -> None:
@@ -87,11 +88,11 @@ class NativeRecords(DataSet):
 
     @override
     def new_value(self) -> bytes:
-        return randbytes(200)
+        return randbytes(VALUE_BYTES)
 
     @override
     def around_value(self, stored: bytes) -> tuple[bytes, bytes]:
-        return stored[:-200], b""
+        return stored[:-VALUE_BYTES], b""
 
     @override
     def _write_batch(self, numbers: list[int]) -> None:

@@ -43,7 +43,7 @@ SETTLE_SECONDS_MAX: Final = 60.0
 ORIGINALS_PER_PARTITION: Final = 20
 FLUSHED_BYTES_MAX: Final = 50_000  # A write buffer that is smaller than this has been flushed.
 STEPS: Final = (
-    "small table", "get", "put", "restart", "catch-up", "backup", "refill", "join", "drop",
+    "small table", "get", "backup", "put", "restart", "catch-up", "refill", "join", "drop",
 )  # fmt: skip
 
 
@@ -133,6 +133,7 @@ class Run:
             for node in self._cluster.processes.values():
                 evict_page_cache(node.data)
             self._is_limited = bool(self._limits)
+        self._settle()
         self.file_bytes = max(disk_bytes(node.data) for node in self._nodes)
 
     def run(self, step: str) -> None:
@@ -160,7 +161,7 @@ class Run:
     def _restart(self) -> None:
         node = self._cluster.processes[VICTIM]
         node.kill()
-        with self._measuring("restart", 1):
+        with self._measuring("restart", 1, settles=False):
             self._start(node)
             self._wait_for(node, _counts_for_reads)
 
@@ -170,7 +171,7 @@ class Run:
         self._data.write(range(self.records, self.records + self._plan.requests))
         self.records += self._plan.requests
         self._settle()
-        with self._measuring("catch-up", self._plan.requests):
+        with self._measuring("catch-up", self._plan.requests, settles=False):
             self._start(node)
             self._wait_for(node, self._has_all_records)
 
@@ -229,7 +230,6 @@ class Run:
             self._start(node)
         for node in self._nodes:
             self._wait_for(node, _counts_for_reads)
-        self._settle()
 
     def _start(self, node: NodeProcess) -> None:
         node.start()
@@ -265,13 +265,14 @@ class Run:
                 return
 
     @contextmanager
-    def _measuring(self, step: str, units: int) -> Iterator[None]:
-        """The CPU time and the reads include the work that follows, until the nodes are idle."""
+    def _measuring(self, step: str, units: int, settles: bool = True) -> Iterator[None]:
+        """With ``settles``, the CPU time and the reads continue until the nodes are idle."""
         cpu, read, began = self._cpu_seconds(), self._read_bytes(), time.monotonic()
         with PeakMemory(lambda: [node.pid for node in self._nodes]) as memory:
             yield
             seconds = time.monotonic() - began
-            self._settle()
+            if settles:
+                self._settle()
         self.figures[step] = Figures(
             units,
             seconds,
