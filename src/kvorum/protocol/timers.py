@@ -1,6 +1,6 @@
 """Timers for timeouts, retries and periodic work, kept in one heap.
 
-- ``Timer`` is a callback that can be started, restarted, stopped and backed off.
+- ``Timer`` is a callback that can be started, restarted and stopped.
 - ``Timers.every`` creates a ``Timer`` for a periodic task.
 - ``Timers.at`` schedules a single call that is never canceled.
 
@@ -42,7 +42,6 @@ class Timer:
     """
 
     __slots__ = (
-        "_backoff",
         "_callback",
         "_entry_deadline",
         "_entry_sequence",
@@ -52,13 +51,10 @@ class Timer:
         "deadline",
     )
 
-    def __init__(
-        self, timers: "Timers", callback: Callable[[], None], backoff: Backoff | None = None
-    ) -> None:
-        """Create a stopped timer. ``backoff`` replaces the default pauses of ``back_off``."""
+    def __init__(self, timers: "Timers", callback: Callable[[], None]) -> None:
+        """Create a stopped timer."""
         self._timers = timers
         self._callback = callback
-        self._backoff = backoff
         # The time at which the callback will run, or -1 if the timer is stopped.
         self.deadline = -1
         # The interval of a periodic timer. It is 0 for other timers.
@@ -107,17 +103,6 @@ class Timer:
         """
         self.stop()
         self._callback = _do_nothing
-
-    def back_off(self) -> None:
-        """Count a failed attempt, and start the timer with a pause that doubles each time."""
-        if self._backoff is None:
-            self._backoff = default_backoff()
-        self.start(self._backoff.next_pause_us())
-
-    def reset_backoff(self) -> None:
-        """Count a success, so that ``back_off`` begins with the shortest pause again."""
-        if self._backoff is not None:
-            self._backoff.reset()
 
     def _enqueue(self) -> None:
         self._entry_deadline = self.deadline

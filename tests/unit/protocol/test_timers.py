@@ -5,8 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.backoff import Backoff
-from kvorum.protocol.timers import RETRY_PAUSE_MAX_US, RETRY_PAUSE_US, Timer, Timers
+from kvorum.protocol.timers import Timer, Timers
 
 
 class Clock:
@@ -94,25 +93,6 @@ def test_timer_with_a_negative_deadline_fires_at_once(clock):
     clock.timer.start_at(-7)
     clock.run_until(0)
     assert clock.calls == [0]
-
-
-def test_back_off_doubles_the_pause_up_to_the_limit_until_it_is_reset(clock):
-    timer = Timer(clock.timers, clock.record, Backoff(10, 30))
-    deadlines = []
-    for _ in range(4):
-        timer.back_off()
-        deadlines.append(timer.deadline)
-    timer.reset_backoff()
-    timer.back_off()
-    assert [*deadlines, timer.deadline] == [10, 20, 30, 30, 10]
-
-
-def test_back_off_has_default_pauses(clock):
-    clock.timer.back_off()
-    assert clock.timer.deadline == RETRY_PAUSE_US
-    for _ in range(20):
-        clock.timer.back_off()
-    assert clock.timer.deadline == RETRY_PAUSE_MAX_US
 
 
 def test_periodic_timer_does_not_make_up_for_missed_calls(clock):
