@@ -40,6 +40,7 @@ from benchmarks.requests.atomic import create_atomic_table, first_owners
 from benchmarks.requests.dynamodb_client import Servers
 from benchmarks.requests.macro import settle
 from kvorum.client.sync_client import Client
+from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
 from scripts import compiled
 
 FIGURE: Final = "CPU time of all nodes for one request, or of one idle node for one second"
@@ -66,6 +67,7 @@ class Plan(NamedTuple):
     seconds: float = 1.5
     # Raft spreads its commit indexes twice a second, which a shorter warm-up would leave out.
     warm_seconds: float = 0.5
+    baseline_partitions: int = DEFAULT_PARTITIONS
 
 
 class Target(NamedTuple):
@@ -86,9 +88,12 @@ def _fill(cluster: Cluster, records: int) -> bytes:
 
 
 @contextmanager
-def _kvorum(plan: Plan, source: Path, cores: tuple[int, int], folder: Path) -> Iterator[Target]:
+def _kvorum(plan: Plan, build: str, cores: tuple[int, int], folder: Path) -> Iterator[Target]:
+    source = plan.builds[build]
+    partitions = plan.baseline_partitions if build == "baseline" else DEFAULT_PARTITIONS
     start = partial(kvorum_cluster, "lmdb", cores[0], folder, api="--dynamodb", source=source)
-    with start(under=["env", f"KVORUM_FLUSH_BYTES={SMALL_FLUSH_BYTES}"]) as filled:
+    under = ["env", f"KVORUM_FLUSH_BYTES={SMALL_FLUSH_BYTES}"]
+    with start(under=under, init_options=[f"--partitions={partitions}"]) as filled:
         table_id = _fill(filled, plan.records)
     with ExitStack() as stack:
         cluster = stack.enter_context(start(restart=filled))
@@ -157,8 +162,8 @@ def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
             return Path(stack.enter_context(TemporaryDirectory(prefix="kvorum-bench-")))
 
         targets = {
-            name: stack.enter_context(_kvorum(plan, source, cores, new_folder()))
-            for name, source in plan.builds.items()
+            name: stack.enter_context(_kvorum(plan, name, cores, new_folder()))
+            for name in plan.builds
         }
         try:
             targets["Redis"] = stack.enter_context(_redis(plan, cores, new_folder()))
@@ -208,6 +213,9 @@ def command(
         list[str] | None,
         typer.Option(help="Add the loads with this text, such as atomic or 500. Repeatable."),
     ] = None,
+    baseline_partitions: Annotated[
+        int, typer.Option(min=1, help="Partitions, and thus Raft groups, of the baseline.")
+    ] = DEFAULT_PARTITIONS,
     results: Results = RESULTS,
 ) -> None:
     """Compare the CPU time of requests at 500 a second and under full load with Redis."""
@@ -216,4 +224,5 @@ def command(
     loads = tuple(filter(re.compile("|".join(map(re.escape, only or ()))).search, LOADS))
     builds = {"baseline": baseline.parent} if baseline else {}
     builds["new"] = build.parent if build else compiled.folder()
-    run(Plan(builds, loads, rounds, records, seconds), Console(), results)
+    plan = Plan(builds, loads, rounds, records, seconds, baseline_partitions=baseline_partitions)
+    run(plan, Console(), results)
