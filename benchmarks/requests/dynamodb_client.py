@@ -51,6 +51,7 @@ def send(connection: http.client.HTTPConnection, sent: Request) -> tuple[int, by
 class Sample(NamedTuple):
     cpu_us: float  # For each successful request.
     failed: int
+    first_error: str = ""
 
 
 class Servers:
@@ -91,17 +92,18 @@ class Servers:
         """Send each request once, over connections that are spread over the servers."""
         ports = self.cluster.http_ports
 
-        def count_failures(number: int) -> int:
+        def errors_of(number: int) -> list[bytes]:
             with connect(ports[number % len(ports)]) as connection:
                 responses = (send(connection, one) for one in requests[number::connections])
-                return sum(status != 200 or _is_partial(body) for status, body in responses)
+                return [body for status, body in responses if status != 200 or _is_partial(body)]
 
         before = self.cpu_us()
         with ThreadPoolExecutor(connections) as pool:
-            failed = sum(pool.map(count_failures, range(connections)))
+            errors = [body for some in pool.map(errors_of, range(connections)) for body in some]
+        failed, error = len(errors), errors[0][:300].decode(errors="replace") if errors else ""
         if failed == len(requests):
-            raise ClusterFailed(f"all {failed} {requests[0].operation} requests have failed")
-        return Sample((self.cpu_us() - before) / (len(requests) - failed), failed)
+            raise ClusterFailed(f"all {failed} {requests[0].operation} requests failed: {error}")
+        return Sample((self.cpu_us() - before) / (len(requests) - failed), failed, error)
 
 
 def _is_partial(body: bytes) -> bool:

@@ -125,7 +125,10 @@ def _kvorum(plan: Plan, build: str, cores: tuple[int, int], folder: Path) -> Ite
             count = max(round(per_second * plan.seconds), 1)
             sample = servers.measure([requests.put(table) for _ in range(count)])
             if sample.failed:
-                raise ClusterFailed(f"{sample.failed} of {count} PutItem requests have failed")
+                raise ClusterFailed(
+                    f"{sample.failed} of {count} PutItem requests have failed "
+                    f"on the {build} build: {sample.first_error}"
+                )
             return sample.cpu_us
 
         loads: dict[str, Callable[[], float]] = {IDLE: idle}
