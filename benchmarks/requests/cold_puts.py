@@ -2,9 +2,10 @@
 
 A store is cold while some of its reads wait for the disk. Three LMDB nodes hold a DynamoDB table,
 and large values in another table, which have pages of their own. The nodes start with an empty page
-cache, and all items are then read. In each round, the same number of items is replaced twice. Gets
-of the large values run beside the writes: once of values that were read before, and once of values
-that are still on the disk. The CPU time includes these gets. The benchmark needs Linux.
+cache, and some unmeasured puts then bring the table's pages into memory. Each round adds the same
+number of items twice. Gets of the large values run beside the writes: once of a value that was read
+before, and once of values that are still on the disk. The CPU time includes these gets. The
+benchmark needs Linux.
 """
 
 import os
@@ -76,8 +77,7 @@ def _measure(
 
 def measure(plan: Plan, folder: Path) -> dict[str, Any]:
     """Return the medians of the rounds."""
-    # Each measurement has its own items, because a node keeps written ones in its write buffer.
-    items = (2 * plan.rounds + 1) * plan.puts
+    items = plan.puts // 2  # Few enough for the first puts to touch all their pages.
     values = 1 + plan.rounds * (FIRST_GETS + plan.puts // PUTS_PER_GET + 1)
     large = {f"large {number}": os.urandom(LARGE_BYTES) for number in range(values)}
     with kvorum_cluster(
@@ -95,11 +95,8 @@ def measure(plan: Plan, folder: Path) -> dict[str, Any]:
         kvorum_cluster("lmdb", None, folder, api="--dynamodb", restart=loaded) as cluster,
         _connect(cluster) as client,
     ):
-        # A listing of an atomic table reads the pages of all replicas.
-        (table,) = (one.name for one in client.tables() if one.name.startswith(f"dynamodb.{NAME}."))
-        check_count("the table", sum(1 for _ in client.table(table).records()), items)
-        numbers, unread = iter(range(items)), count(1)
-        read = repeat(0)
+        # Each put has a new key, because a node keeps written records in its write buffer.
+        numbers, read, unread = count(items), repeat(0), count(1)
         _measure(cluster, client, list(islice(numbers, plan.puts)), read)
         for _ in range(plan.rounds):
             client.table("default").get_many(["large 0"] * 3000, r=3)  # Let the store become warm.
@@ -135,4 +132,6 @@ def command(
 ) -> None:
     """Compare the CPU time of PutItem for cached items in a cold and a warm store. Needs Linux."""
     with running_build(build, is_compiled):
-        run(Plan(puts, rounds), Console(), results)
+        row = run(Plan(puts, rounds), Console(), results)
+    if not row["thread_reads_cold"]:
+        raise SystemExit("The store never became cold. Set TMPDIR to a directory on a disk.")
