@@ -41,7 +41,6 @@ IDLE_SHARE: Final = 0.03  # A node is idle if it uses less than this share of a 
 SETTLE_SECONDS_MAX: Final = 60.0
 # So many records are written through the API, in order to have one to copy in every partition.
 ORIGINALS_PER_PARTITION: Final = 20
-FLUSHED_BYTES_MAX: Final = 50_000  # A write buffer that is smaller than this has been flushed.
 STEPS: Final = (
     "small table", "get", "backup", "put", "restart", "catch-up", "refill", "join", "drop",
 )  # fmt: skip
@@ -119,10 +118,9 @@ class Run:
         for node in self._nodes:
             self._wait_for(node, lambda status: status.records >= originals + len(small))
         self._settle()
-        with self._stopped():
-            pass  # A start flushes the write-ahead log.
-        for node in self._nodes:
-            self._wait_for(node, lambda status: status.overlay_bytes < FLUSHED_BYTES_MAX)
+        with self._stopped():  # A start flushes the write-ahead log, and then deletes its files.
+            segments = list(self._folder.glob("*/store/log-*.kvl"))
+        self._wait_for(self._nodes[0], lambda _: not any(file.exists() for file in segments))
         with self._stopped():
             directories = [node.data for node in self._cluster.processes.values()]
             copies = range(originals, self.records)
