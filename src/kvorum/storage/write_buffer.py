@@ -486,13 +486,8 @@ class WriteBuffer:
         With ``reverse``, the last part is scanned. Returns the rows, and the start and end of the
         part for which the rows are complete.
         """
-        engine_rows: Rows = []
         active, frozen = self._active, self.frozen
-        if not (
-            _is_range_dropped(active.drops, lo, hi)
-            or (frozen is not None and _is_range_dropped(frozen.drops, lo, hi))
-        ):
-            engine_rows = self._scan_engine([(lo, hi)], limit, reverse, most_bytes)
+        engine_rows = self._scan_engine([(lo, hi)], limit, reverse, most_bytes)
         if len(engine_rows) == limit or sum(len(stored) for _, stored in engine_rows) > most_bytes:
             # The engine might have more rows in this range, so the result is complete only up to
             # the last row that the engine returned.
@@ -556,6 +551,11 @@ class WriteBuffer:
         return rows, end
 
     def _scan_engine(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
+        lo, hi, frozen = runs[0][0], runs[-1][1], self.frozen
+        if _is_range_dropped(self._active.drops, lo, hi) or (
+            frozen is not None and _is_range_dropped(frozen.drops, lo, hi)
+        ):
+            return []
         if self._scans_avoid_drops and self._active.drops:
             return self._scan_around_drops(runs, limit, reverse, most_bytes)
         if self.has_prefetched_rows and self.prefetcher is not None and limit > 0:
@@ -567,10 +567,10 @@ class WriteBuffer:
             self._check_disk()
         try:
             if len(runs) == 1:
-                return self.engine.scan(runs[0][0], runs[0][1], limit, reverse, most_bytes)
+                return self.engine.scan(lo, hi, limit, reverse, most_bytes)
             return self.engine.scan_runs(runs, limit, most_bytes)
         except EngineFailed as error:
-            self.on_engine_error(error, runs[0][0])
+            self.on_engine_error(error, lo)
             raise
 
     def _scan_around_drops(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:

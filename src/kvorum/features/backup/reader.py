@@ -30,7 +30,7 @@ from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.partition_state import ReplicaUse
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.scanner import ROWS_MAX, BoundedScanner
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.engine import EngineFailed
 from kvorum.thresholds import BACKUP_PAGE_ROWS
@@ -191,7 +191,7 @@ class BackupReader(Task, Feature):
 
     def _read(self, request: OpenRequest, query: CopyQuery) -> Iterator[int]:
         """Read one page of records and send it to the client. Yields the cost of each chunk."""
-        scanner = Scanner(self._core.store)
+        scanner = BoundedScanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         # Collected during the read, because a partition can be repaired before the page is sent.

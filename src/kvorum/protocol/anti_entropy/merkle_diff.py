@@ -61,7 +61,7 @@ from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
-from kvorum.protocol.replicas.scanner import READ_BYTES, Scanner
+from kvorum.protocol.replicas.scanner import READ_BYTES, BoundedScanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.scan_window import Scan
@@ -144,7 +144,7 @@ class ReplicaReader:
         self.generations = generations
         self.background = background
         self.env = shared.env
-        self._scanner = Scanner(shared.store)
+        self._scanner = BoundedScanner(shared.store)
         self.transfers = BulkTransfers(shared)
         self.trees: MerkleTrees = records.trees
         self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)

@@ -8,6 +8,7 @@ failure, because client requests fail in the same way and report it.
 
 from typing import Final
 
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.storage.prefetch import READ_AHEAD, Wait
 from kvorum.storage.scan_window import Scan
@@ -17,6 +18,7 @@ ROWS_MAX: Final = 64  # The usual maximum number of records in one chunk.
 # A chunk of a scan is complete as soon as its records exceed this many bytes.
 READ_BYTES: Final = 64 << 10
 CHUNK_COST: Final = 10
+ENGINE_READS_MAX: Final = 4  # In one chunk of a ``BoundedScanner``.
 
 
 class Scanner:
@@ -83,4 +85,29 @@ class Scanner:
             self.end = rows[-1][0] if full else self.at
         else:
             self.at = rows[-1][0] + b"\0" if full else until
+        return rows
+
+
+class BoundedScanner(Scanner):
+    """An ascending scan whose chunks stay short even if they meet many removed records.
+
+    The engine keeps removed records until the next flush. While a table is being dropped, a plain
+    ``Scanner`` could read gigabytes of them in search of one chunk.
+    """
+
+    @override
+    def read(self, most: int, until: bytes = b"") -> list[tuple[bytes, bytes]]:
+        """Return the next chunk. It may be empty although more records follow."""
+        until = until or self.end
+        rows: list[tuple[bytes, bytes]] = []
+        size = reads = 0
+        at = self.at  # A failed read must leave the position unchanged.
+        while at < until and len(rows) < most and size <= READ_BYTES and reads < ENGINE_READS_MAX:
+            found, at = self._store.scan_runs([(at, until)], most - len(rows), READ_BYTES - size)
+            rows += found
+            size += sum([len(entry) for _, entry in found])
+            reads += 1
+        examined = most if reads == ENGINE_READS_MAX else len(rows)
+        self.cost = CHUNK_COST + examined * RECORD_READ + (size >> BYTES_SHIFT)
+        self.at = at
         return rows

@@ -36,7 +36,7 @@ from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.read_checks import WRONG_RECORDS, leaves_between
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.record_summary import is_complete, load_summary, summarize
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.scanner import ROWS_MAX, BoundedScanner, Scanner
 from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed, Ranges
@@ -93,7 +93,7 @@ class Scrub(Task):
         self._scrub_at = int.from_bytes(store.get(KEY_SCRUB) or b"", "little")
         self._saved_at = self._scrub_at  # The value of ``_scrub_at`` that is in the store.
         self._scrub_until = self._scrub_at  # The leaf at which the scrub pauses next.
-        self._scanner = Scanner(store)
+        self._scanner = BoundedScanner(store)
         self._other_rows = Scanner(store)
         # If the runtime sets this to a list, it collects the key ranges that have been read.
         self.scrubbed: Ranges | None = None

@@ -103,7 +103,7 @@ def test_backup_read_is_rejected_when_the_storage_engine_fails(
     def fail(*_: object) -> None:
         raise EngineFailed("the disk is gone")
 
-    monkeypatch.setattr(type(harness.store), "scan", fail)
+    monkeypatch.setattr(harness.engine, "scan", fail)
     assert rejection_text(harness, CopyQuery(5, ALL_LEAVES)) == "the disk is gone"
 
 

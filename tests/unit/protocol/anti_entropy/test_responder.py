@@ -7,6 +7,7 @@ from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_s
 from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, SIZE_FACTOR_MAX, pack_hashes
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.storage.engine import EngineFailed
+from kvorum.storage.flush import drain
 from kvorum.wire.batch_client import OP_PUT
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyMessage,
@@ -240,3 +241,24 @@ def test_larger_queries_use_more_of_the_background_budget() -> None:
     for number in range(10):
         scenario.hold(b"k%d" % number)
     assert 0 < few < cost(scenario.query())
+
+
+def test_step_reads_few_of_the_records_that_were_removed_since_the_last_flush(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A dropped table leaves gigabytes of such records between those of the other tables."""
+    scenario = ResponderScenario(records=3000)
+    harness = scenario.harness
+    assert drain(harness.store.buffer)
+    first, *removed, last = scenario.keys
+    for key in removed:
+        harness.node.records.forget(key, harness.store.get(key))
+    read, scan = [], harness.engine.scan
+    monkeypatch.setattr(harness.engine, "scan", lambda *a: read.extend(rows := scan(*a)) or rows)
+    leaves = [leaf_of(first), leaf_of(last)]
+    scenario.send_queries(RecordsQuery(7, leaves, b"", LAST, [], b""))
+    steps = []
+    while scenario.anti_entropy.work_for(1000):
+        steps.append(len(read))
+        read.clear()
+    assert 0 < max(steps) < len(removed) // 4
