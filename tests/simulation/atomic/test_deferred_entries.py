@@ -1,4 +1,4 @@
-"""A leader sends new entries to a majority at once, and to the other followers in batches."""
+"""A busy leader sends new entries to a majority at once, and to the other followers in batches."""
 
 import pytest
 
@@ -10,6 +10,8 @@ from tests.simulation.atomic.test_raft_rules import begin
 from tests.simulation.membership.test_rebalancing import Mover, planner_disabled
 from tests.support.scripts import Stage
 
+MAKE_BUSY = ("put a seats:m=recent", "quietly 12ms")  # An entry of another group that a leads.
+
 
 @pytest.fixture
 def stage():
@@ -18,9 +20,9 @@ def stage():
 
 
 def settled(stage: Stage, members: str = "a b c", *owners: int) -> Mover:
-    """Return a cluster in which a leads the test key's log, and has measured its followers."""
+    """Return a cluster in which a is busy, leads the key's log, and has measured its followers."""
     mover = begin(stage, members, *owners, options="sync=500")
-    stage.play("quietly 1s", "put a seats:k=0", "quietly 3s")
+    stage.play("quietly 1s", "put a seats:k=0", "put a seats:m=0", "quietly 3s", *MAKE_BUSY)
     return mover
 
 
@@ -39,10 +41,18 @@ def lagging(mover: Mover) -> int:
 def test_followers_beyond_the_majority_get_an_entry_within_the_limit(stage, members, spare):
     mover = settled(stage, members, *range(1, len(members.split()) + 1))
     stage.play("put a seats:k=1", "pass 10ms")
-    assert stage.world.counts["atomic put ok"] == 2
+    assert stage.world.counts["atomic put ok"] == 4
     assert lagging(mover) == spare
     stage.play(f"pass {DEFERRED_US_MAX // 1000 - 5}ms")
     assert lagging(mover) == 0
+
+
+def test_entry_is_deferred_only_if_it_closely_follows_another(stage):
+    mover = settled(stage)
+    stage.play(f"pass {DEFERRED_US_MAX // 1000}ms", "put a seats:k=1", "pass 10ms")
+    assert lagging(mover) == 0
+    stage.play("put a seats:k=2", "pass 10ms")
+    assert lagging(mover) == 1
 
 
 def test_large_entry_is_not_deferred(stage):
@@ -54,7 +64,7 @@ def test_large_entry_is_not_deferred(stage):
 def test_entry_of_a_moving_partition_is_not_deferred(stage):
     mover = settled(stage, "a b c d")
     mover.decide(next_owners=(1, 2, 4))
-    stage.play("put a seats:k=1", "pass 3s", "put a seats:k=2", "pass 3ms")
+    stage.play("put a seats:k=1", "pass 3s", *MAKE_BUSY, "put a seats:k=2", "pass 3ms")
     assert (len(logs(mover)), lagging(mover)) == (4, 0)
 
 
@@ -74,7 +84,7 @@ def test_stopping_leader_sends_its_deferred_entries(stage):
 def test_commit_does_not_wait_for_the_batch_if_a_chosen_replica_fails(stage, fault):
     settled(stage)
     stage.play(fault, "put a seats:k=1", "pass 12ms")
-    assert stage.world.counts["atomic put ok"] == 2
+    assert stage.world.counts["atomic put ok"] == 4
 
 
 @pytest.mark.parametrize("reveals_commit", [False, True])

@@ -66,7 +66,8 @@ def vote_before_a_crash(stage: Stage) -> None:
 def leader_loses_its_disk_before_the_batch(stage: Stage) -> None:
     """The follower that a sends new entries to has lost power, and c gets them only in a batch."""
     begin(stage)
-    stage.play("put a seats:k=1", "pass 3s", "power b", "put a seats:k=2", "pass 8ms")
+    stage.play("put a seats:k=1", "pass 3s", "put a seats:k=recent", "pass 12ms")
+    stage.play("power b", "put a seats:k=2", "pass 8ms")
     stage.play("wipe a", "start b", "start a", "pass 3s", "get b seats:k", "pass 1s")
 
 
