@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.client.locks.lease_record import LeaseRecord
+from kvorum.client.locks.lease_record import RESERVED, LeaseRecord
 
 SAMPLES = {
     "without a queue": (
@@ -12,6 +12,10 @@ SAMPLES = {
     "with waiters": (
         b'{"holder":"0a1b","description":"","ttl_us":5000000,"n":3,"waiters":["2c3d","4e5f"]}\n',
         LeaseRecord("0a1b", "", 5_000_000, b"", renewal=3, waiters=("2c3d", "4e5f")),
+    ),
+    "reserved for a waiter": (
+        b'{"holder":"2c3d","description":"","ttl_us":2000000,"n":-1,"waiters":["4e5f"]}\n',
+        LeaseRecord("2c3d", "", 2_000_000, b"", renewal=RESERVED, waiters=("4e5f",)),
     ),
 }
 

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvorum.backoff import Backoff
 from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.arguments import BYTES, PutOptions, absent_context
-from kvorum.client.locks.lease_record import LeaseRecord
+from kvorum.client.locks.lease_record import RESERVED, LeaseRecord
 from kvorum.client.locks.renewal import AsyncRenewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored, live_versions
@@ -426,7 +426,7 @@ class AsyncLease:
                 )
             elif self._waiters:
                 first, others = self._waiters[0], self._waiters[1:]
-                value = LeaseRecord(first, "", HANDOVER_US, b"", 0, others).encode()
+                value = LeaseRecord(first, "", HANDOVER_US, b"", RESERVED, others).encode()
                 # If the waiter is gone, another one takes over before the queue expires.
                 expiring = PutOptions(retry=True, ttl=HANDOVER_US + 2 * LONGEST_WAIT_US)
                 request = requests.make_put(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvorum.backoff import Backoff
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import BYTES, PutOptions, absent_context
-from kvorum.client.locks.lease_record import LeaseRecord
+from kvorum.client.locks.lease_record import RESERVED, LeaseRecord
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored, live_versions
@@ -407,7 +407,7 @@ class Lease:
                 )
             elif self._waiters:
                 first, others = self._waiters[0], self._waiters[1:]
-                value = LeaseRecord(first, "", HANDOVER_US, b"", 0, others).encode()
+                value = LeaseRecord(first, "", HANDOVER_US, b"", RESERVED, others).encode()
                 # If the waiter is gone, another one takes over before the queue expires.
                 expiring = PutOptions(retry=True, ttl=HANDOVER_US + 2 * LONGEST_WAIT_US)
                 request = requests.make_put(

@@ -1,7 +1,11 @@
 """The stored form of a lease: a line of JSON that names the holder, followed by the payload."""
 
 import json
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+# The ``renewal`` of a record that reserves the lease for a waiter. It differs from the numbers of
+# that waiter's own writes, so that the reservation does not count toward their time to live.
+RESERVED: Final = -1
 
 
 class LeaseRecord(NamedTuple):

@@ -130,14 +130,32 @@ def stored_lease(client):
     return LeaseRecord.decode(client.table(LOCKS).get("job").value)
 
 
-def test_dead_waiter_delays_the_next_holder_only_briefly(cluster, client):
+def hand_over_to_dead_waiter(client):
     with client.lock("job"):
         found = client.table(LOCKS).get("job")
         queued = stored_lease(client)._replace(waiters=("dead",))
         client.table(LOCKS).put("job", queued.encode(), context=found.context)
+
+
+def test_dead_waiter_delays_the_next_holder_only_briefly(cluster, client):
+    hand_over_to_dead_waiter(client)
     assert not client.lock("job").acquire(blocking=False)
     with client.lock("job", timeout_seconds=4):
         assert not stored_lease(client).waiters
+
+
+def test_waiter_joins_the_queue_during_a_handover_without_prolonging_it(cluster, client):
+    async def wait():
+        async with kvorum.aconnect() as other:
+            waiter = asyncio.create_task(other.lock("job").acquire())
+            assert not await other.lock("job").acquire(timeout=1)
+            assert (stored_lease(client).holder, len(stored_lease(client).waiters)) == ("dead", 1)
+            assert await waiter
+
+    hand_over_to_dead_waiter(client)
+    began = cluster.now
+    asyncio.run(wait())
+    assert 2 * SECOND <= cluster.now - began < 2.9 * SECOND
 
 
 def test_joining_the_queue_does_not_delay_the_takeover_from_a_dead_holder(cluster, client):
