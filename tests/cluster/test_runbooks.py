@@ -47,7 +47,7 @@ RELEASES = Path(__file__).parents[1] / "compatibility" / "releases"
 FAILOVER = "failover.md"
 RESTORE = "restore.md"
 UPGRADE = "upgrade.md"
-NEW_VERSION = "0.4.0"  # The version to which that page upgrades.
+NEW_VERSION = "0.5.0"  # The version to which that page upgrades.
 EXAMPLE_TIME = "2026-12-20 14:31:59"
 
 
