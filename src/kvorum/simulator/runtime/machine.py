@@ -278,6 +278,8 @@ class Machine:
         process.leave(power)
         process.store.close_abruptly()
         self.process = None
+        if self.has_left:  # The node was shutting down, and will not be started again.
+            self.world.depart(self)
 
     def _note_stop(self, process: Process) -> None:
         self.world.exemptions.use(Exemption.RESTARTED_BY_OPERATOR.when(bool(process.store.failed)))
