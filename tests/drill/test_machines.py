@@ -108,7 +108,7 @@ def test_setup_procedure_gives_a_secure_cluster_that_survives_its_first_machine(
             drill.wait_for_writes()
             servers.follow("Add a machine", 1)
             servers.machines["m4"].wait_for_starts(CORES)
-            servers.run("kvorum remove m1 --lost")
+            servers.follow("Replace a dead machine", 2)
 
 
 def found_with_release(servers: Servers, source: Path) -> None:

@@ -30,6 +30,9 @@ BOTTLENECK_TEXTS: Final[Mapping[str, str]] = {
     Bottleneck.SHARE: "the share of time for background work on {}",
     Bottleneck.CPU: "the CPU of {}",
 }
+START_OR_REMOVE: Final = (
+    "Start them, or if they are permanently lost, run `kvorum remove NAME --lost`"
+)
 
 
 def present_placement(topology: Topology) -> list[PartitionPlacement]:
@@ -202,6 +205,8 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Members that lack records of a transfer, but have received none recently.
     stalled: tuple[str, ...]
     limited_by: str  # The bottleneck of the transfers, if it is known.
+    # Unreachable owners of moving partitions. A move waits for them until ``replace_after_s``.
+    unreachable_owners: tuple[str, ...]
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
@@ -219,6 +224,9 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
     unreachable_regions = unresponsive_regions(topology, statuses)
     is_new = _is_new(topology, statuses)
     is_leave_blocked = any(member.name in answers and member.id not in gone for member in leaving)
+    sources = {
+        owner for entry in topology.partitions if entry.next_owners for owner in entry.owners
+    }
     return Moves(
         tuple(joining_members(topology, statuses)),
         tuple(member.name for member in leaving),
@@ -249,6 +257,11 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
             if answer.transfer_rate == 0 and _records_to_receive(answer, per_replica) > per_replica
         ),
         _bottleneck_text(answers) if receiving else "",
+        tuple(
+            member.name
+            for member in topology.members
+            if member.id in sources and member.id in unreachable and member.state != "lost"
+        ),
     )
 
 
@@ -260,7 +273,7 @@ def moves_text(moves: Moves) -> str:
     if moves.awaited:
         parts.append(
             f"no node can leave while these nodes are unreachable: {', '.join(moves.awaited)}. "
-            "Start them, or if they are permanently lost, run `kvorum remove NAME --lost`"
+            + START_OR_REMOVE
         )
     if moves.coming:
         replicas = counted(moves.coming, "partition replica")
@@ -284,6 +297,9 @@ def _outlook_text(moves: Moves) -> str:
         return f"waiting until you start or force-remove {', '.join(moves.irreplaceable)}"
     if moves.paused:
         return f"waiting for disk space on {', '.join(moves.paused)}"
+    if moves.unreachable_owners and not moves.receiving:
+        owners = ", ".join(moves.unreachable_owners)
+        return f"waiting for unreachable owners: {owners}. {START_OR_REMOVE}"
     if moves.stalled:
         return f"no records are arriving at {', '.join(moves.stalled)}"
     left = f"{rough_duration_text(moves.seconds)} left"

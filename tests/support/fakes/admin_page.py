@@ -118,6 +118,7 @@ class FakeCluster:
             "irreplaceable": [],
             "receiving": [],
             "stalled": [],
+            "unreachable_owners": [],
             "limited_by": "",
             "paused": [],
             "coming": 31 if self._unstable else 0,

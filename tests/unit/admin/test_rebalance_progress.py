@@ -49,7 +49,7 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     joined = successor_of(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)
-    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "")
+    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "", ())
     assert_mentions(
         moves_text(moves),
         "e is joining",
@@ -95,3 +95,17 @@ def test_progress_report_lists_unreachable_nodes_that_block_a_leaving_node() -> 
     moves = moves_of(leaving, {**statuses, "b": NoNodeReachable("no answer")})
     assert moves.awaited == ("b",)
     assert_mentions(moves_text(moves), "d is leaving", "unreachable: b.")
+
+
+def test_progress_report_names_the_unreachable_owner_that_delays_a_join() -> None:
+    first = some_topology(3, partitions=8)
+    joined = successor_of(first, 1, (*first.members, Member(4, "d", "127.0.0.1", 7404)))
+    entries = tuple(change(entry, next_owners=(1, 2, 4)) for entry in joined.partitions)
+    moving = change(joined, partitions=entries)
+    owner = change(OneNode().connect().node.status(0), partitions_behind=0, records=8000)
+    new = change(owner, records=0, partitions_owned=0, partitions_coming=8, transfer_rate=0)
+    statuses = {"a": owner, "b": NoNodeReachable("no answer"), "c": owner, "d": new}
+
+    assert_mentions(moves_text(moves_of(moving, statuses)), "0 of 8", "owners: b.", "--lost")
+    for others in ({"b": owner}, {"d": change(new, transfer_rate=100)}):
+        assert "--lost" not in moves_text(moves_of(moving, statuses | others))

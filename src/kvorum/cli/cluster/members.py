@@ -258,7 +258,7 @@ def remove(
     ] = False,
     fewer_copies: FewerCopies = False,
     incomplete: Incomplete = False,
-    yes: Yes = False,
+    yes: Annotated[bool, "--yes", "With --region: do not ask for confirmation."] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Force-remove a dead node, machine or region. Data stored only there is lost.
