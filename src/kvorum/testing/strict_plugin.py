@@ -23,6 +23,10 @@ ACCEPT: Final = "kvorum_strict_accept"
 LIBRARIES: Final = "kvorum_strict_libraries"
 # The methods through which unittest calls setUp, tearDown and cleanups, and their async forms.
 UNITTEST_FIXTURES: Final = ("_callSetUp", "_callTearDown", "_callCleanup")
+NOTHING_CHECKED: Final = (
+    "Strict mode checked no test. It applies only to tests that use the fixture kvorum_dynamodb, "
+    "so request that fixture in place of moto or DynamoDB Local."
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -227,8 +231,10 @@ class _Summary:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._reports: list[pytest.TestReport] = []
+        self._has_run_a_test = False
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._has_run_a_test |= report.when == "call"
         if hasattr(report, "kvorum_strict_outcome"):
             self._reports.append(report)
 
@@ -238,10 +244,18 @@ class _Summary:
             self._findings().write(self._config.invocation_params.dir / name)
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        if self._reports and (lines := [*self._findings().summary()]):
+        if lines := self._lines():
             terminalreporter.section("findings of kvorum's strict mode")
             for line in lines:
                 terminalreporter.line(line)
+
+    def _lines(self) -> list[str]:
+        if self._reports:
+            return [*self._findings().summary()]
+        is_requested = any(
+            map(self._config.getoption, ("--kvorum-strict", "--kvorum-strict-program"))
+        )
+        return [NOTHING_CHECKED] if is_requested and self._has_run_a_test else []
 
     def _findings(self) -> "Findings":
         from kvorum.testing.strict.findings import Findings

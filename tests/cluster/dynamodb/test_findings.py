@@ -229,6 +229,13 @@ def test_switched_on_by_the_test(kvorum_dynamodb, table):
     assert "findings of" not in output
 
 
+@pytest.mark.parametrize("options", [("--kvorum-strict",), ("--kvorum-strict-program",), ()])
+def test_strict_run_says_so_if_no_test_uses_the_node(tmp_path, options):
+    output = run_pytest(tmp_path, {"test_other.py": "def test_other():\n    pass\n"}, *options)
+    assert "1 passed" in output
+    assert ("kvorum_dynamodb" in output) == bool(options)
+
+
 def test_run_says_so_if_all_calls_were_exempt(tmp_path):
     tests = "def test_scan(table):\n    table.scan()\n"
     files = {"conftest.py": CONFTEST, "test_scan.py": tests}
