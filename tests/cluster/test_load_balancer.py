@@ -34,7 +34,10 @@ BOTH_VERSIONS = pytest.mark.parametrize(
 def haproxy(program, cluster, folder, check_timeout="30s"):
     """Run the shipped configuration with the cluster's addresses, and yield its port."""
     with create_server(("127.0.0.1", 0)) as listening:
-        text = CONFIGURATION.read_text().replace("inter 2s", "inter 200ms")
+        text = CONFIGURATION.read_text()
+        # The interval also limits a check's TLS handshake, which takes longer on a busy machine.
+        if not cluster.secure:
+            text = text.replace("inter 2s", "inter 200ms")
         text = text.replace("10.0.0.100:7480", f"fd@{listening.fileno()}")
         text = text[: text.index("    server m1-1")] + f"    timeout check {check_timeout}\n"
         for name, node in cluster.processes.items():
@@ -120,7 +123,7 @@ def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stoppi
         running_cluster(
             3,
             "memory",
-            {"stop_drain_ms": 3000},
+            {"stop_drain_ms": 6000},
             partitions=16,
             admin=True,
             http=True,

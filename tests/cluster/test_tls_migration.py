@@ -84,7 +84,9 @@ class Operator:
 
     def login(self, *words: str) -> str:
         """Run a ``kvorum user`` command that creates a key, and return the connection URL."""
-        self._ca.write_text(self.kvorum("secure", "ca"))
+        written = self._ca.with_suffix(".new")
+        written.write_text(self.kvorum("secure", "ca"))
+        written.replace(self._ca)  # A running client must not find the file empty.
         return self.kvorum("user", *words).splitlines()[-1]
 
     # Operations on nodes.

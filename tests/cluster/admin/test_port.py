@@ -45,7 +45,7 @@ def test_admin_port_and_command_line_report_the_same_information(cluster: Runnin
     status = ask(admin, "/api/status").json()
     told = said("status")
     assert isinstance(told, dict)
-    assert [*status, "tables", "margin", "outages", "consumers"] == list(told)
+    assert [*status, "tables", "margin", "outages", "hidden_tables", "consumers"] == list(told)
     assert list(status["nodes"]["a"]) == list(told["nodes"]["a"])
 
 

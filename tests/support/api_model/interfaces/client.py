@@ -220,10 +220,10 @@ class _Collection(_Fallback):
         if isinstance(after, bytes):
             return self.native.read(after=after)
         value = self._table.get(self._place.key, self._place.sort_key, after).value
+        if not isinstance(value, tuple):
+            return value
         # Unlike the Python client, an interface shows each stored form of an element.
-        return (
-            list({repr(one): one for one in value}.values()) if isinstance(value, tuple) else value
-        )
+        return [one for index, one in enumerate(value) if one not in value[:index]]
 
     def change(self, written=(), removed=(), **options):
         document, is_map = self._table.document, isinstance(self.native, kvorum.Map)
@@ -240,7 +240,7 @@ class _Collection(_Fallback):
                 _seconds(options.get("ttl_seconds")),
             )
         if result is NotImplemented:
-            return self.native.change(written, removed, **options)
+            return self.native.change(dict(written) if is_map else written, removed, **options)
         return Written()
 
     def _stored_forms(self, elements):
