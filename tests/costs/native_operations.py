@@ -2,7 +2,9 @@
 
 from threading import Event
 from typing import Final
+from unittest import mock
 
+from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops.requests import make_put
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.triggers import run_trigger
@@ -177,7 +179,10 @@ def deliver_events(cluster: MeteredCluster, resolution: str) -> None:
             stop.set()
 
     schedule.after(5 * SECOND, send)
-    run_trigger(cluster.client.table("jobs"), "worker", on_change, stop=stop)
+    # The renewal thread wakes by the real clock, so it would run the simulation at random moments.
+    # Only a slow handler needs that thread. Here the trigger renews its lease between the events.
+    with mock.patch.object(Renewal, "start"):
+        run_trigger(cluster.client.table("jobs"), "worker", on_change, stop=stop)
     assert cluster.repetitions == EVENTS
 
 
