@@ -17,6 +17,7 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import NOT_READY
 from kvorum.simulator.checks.writability import WritabilityChecker
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.run import run_seed
 from kvorum.simulator.runtime.machine import Damage
 from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
@@ -322,3 +323,9 @@ def test_checker_does_not_expect_a_destroyed_region_to_accept_writes() -> None:
         stage.world.machines[node].kill()
         stage.world.machines[node].should_run = False
     assert not checker._choose([])
+
+
+@pytest.mark.long
+def test_hint_does_not_need_the_quorum_of_a_write_that_its_node_has_handed_over() -> None:
+    """An owner acknowledges a write with w=3, and after a move evicts a hint with w=1."""
+    assert not run_seed(97100019).failures

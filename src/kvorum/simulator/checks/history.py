@@ -367,6 +367,7 @@ class History(OutcomeObserver):
             version, write = copy.version, copy.version.write
             if (
                 write.key == key
+                and not copy.was_in_replica  # A move hands such a write to the new owners.
                 and self.covers(record_of(hint.copy), version)
                 and not any(self.covers(other, version) for other in others)
             ):
@@ -447,6 +448,7 @@ class History(OutcomeObserver):
     def record_owner_copy(self, version: WrittenVersion, owner: "Machine") -> None:
         """Record that an owner has durably stored a write that a fallback node acknowledged."""
         copy = AcknowledgedCopy(owner, version, -1, True, self._world.schedule.now)
+        copy.was_in_replica = True
         owner.copies.append(copy)
         version.write.copies.append(copy)
 

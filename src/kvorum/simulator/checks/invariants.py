@@ -93,6 +93,7 @@ from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.merge import dot_set_of, values_by_dot
 from kvorum.model.records.reapable import reapable_at
 from kvorum.model.records.record import Value, order_of, split_values
+from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.key_history import (
@@ -291,6 +292,8 @@ class InvariantChecker:
             return
         copy = AcknowledgedCopy(machine, version, position, level == LEVEL_DISK, now)
         copy.unbroken = True
+        if process is not None and (stored := process.stored(write.key)):
+            copy.was_in_replica = self._history.covers(record_of(stored), version)
         machine.copies.append(copy)
         write.copies.append(copy)
 

@@ -41,6 +41,8 @@ class AcknowledgedCopy:
     alive: bool = True
     # Whether the machine ran without interruption from the write to the response.
     unbroken: bool = False
+    # Whether the node is known to have had the write in its own replica, and not only in a hint.
+    was_in_replica: bool = False
 
 
 class WrittenVersion:
