@@ -37,6 +37,7 @@ MACOS_PATH_BYTES_MAX: Final = 1024
 FS_IOC_GETFLAGS: Final = 0x80086601
 FS_IOC_SETFLAGS: Final = 0x40086602
 FS_NOCOW_FL: Final = 0x00800000
+M_ARENA_MAX: Final = -8  # A parameter of glibc's mallopt.
 READ_AHEAD_BYTES: Final = 128 << 10  # Linux may ignore the rest of a larger request.
 TOOL_TIMEOUT_SECONDS: Final = 10.0
 INSTALL_COMPILER: Final = (
@@ -79,6 +80,16 @@ def enable_terminal_styles() -> None:
             handle = wintypes.HANDLE(msvcrt.get_osfhandle(descriptor))
             if kernel.GetConsoleMode(handle, ctypes.byref(mode)):
                 kernel.SetConsoleMode(handle, mode.value | virtual_terminal_processing)
+
+
+def limit_malloc_arenas(count: int) -> None:
+    """Make new threads share this many of glibc's heaps, unless ``MALLOC_ARENA_MAX`` is set."""
+    if sys.platform == "linux" and "MALLOC_ARENA_MAX" not in os.environ:
+        import ctypes
+
+        # musl has neither arenas nor this function.
+        if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+            mallopt(M_ARENA_MAX, count)
 
 
 # Files

@@ -8,6 +8,7 @@ requirement is not met, the test is skipped, and listed with the reason at the e
 """
 
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -118,6 +119,7 @@ def _runs(*commands: str) -> Check:
 
 CHECKS: dict[str, Check] = {
     "linux": lambda: "" if sys.platform == "linux" else "this system is not Linux",
+    "glibc": lambda: "" if platform.libc_ver()[0] == "glibc" else "the C library is not glibc",
     "root": lambda: "" if os.geteuid() == 0 else "the tests do not run as root",
     "namespaces": _runs("unshare --net ip link set lo up"),
     "packet-filter": _runs("iptables --version", "nsenter --version"),

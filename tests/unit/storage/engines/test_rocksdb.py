@@ -1,5 +1,7 @@
 """RocksDB after removals, during a write stall, and with the files of earlier releases."""
 
+import subprocess
+import sys
 from contextlib import closing
 from itertools import count
 from random import Random
@@ -12,6 +14,7 @@ from kvorum.storage.engines import compaction_space, rocksdb
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
+from tests.support.requirements import requires
 
 ROWS = [(b"\x01%04d" % number, Random(number).randbytes(1000)) for number in range(3000)]
 
@@ -162,3 +165,25 @@ def test_read_ahead_reads_each_stored_key(engine, monkeypatch):
     monkeypatch.setattr(engine, "get_in_thread", read.append)
     engine.read_ahead([*keys, b"\2absent"])
     assert sorted(read) == keys
+
+
+ALLOCATING_THREADS = """
+import ctypes, sys, threading
+from concurrent.futures import ThreadPoolExecutor
+from kvorum.storage.engines.rocksdb import RocksdbEngine
+
+engine, barrier = RocksdbEngine(sys.argv[1]), threading.Barrier(8)
+list(ThreadPoolExecutor(8).map(lambda _: (bytearray(8192), barrier.wait()), range(8)))
+ctypes.CDLL(None).malloc_stats()
+engine.close()
+"""
+
+
+@requires("glibc")
+@pytest.mark.parametrize(("setting", "arenas"), [(None, 2), ("5", 5)])
+def test_threads_share_few_malloc_arenas(tmp_path, monkeypatch, setting, arenas):
+    monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
+    if setting:
+        monkeypatch.setenv("MALLOC_ARENA_MAX", setting)
+    command = [sys.executable, "-c", ALLOCATING_THREADS, tmp_path]
+    assert subprocess.check_output(command, stderr=subprocess.STDOUT).count(b"Arena ") == arenas
