@@ -71,6 +71,9 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         use_proof_and_space_options(shell)
     if "--strict" in offered.get("kvorum dynamodb", ()):
         use_escapes_and_strict_mode(shell, ask)
+    if "kvorum spread" in offered:
+        use_machine_options(shell, ask)
+        use_lifetimes_and_mysql_escapes(shell, ask)
     start_nodes(shell, cluster)
 
 
@@ -548,6 +551,28 @@ def use_escapes_and_strict_mode(shell: CommandLine, ask: Any) -> None:
     ):
         result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)
+
+
+def use_machine_options(shell: CommandLine, ask: Any) -> None:
+    ask("spread", "--dry-run")
+    ask("spread", "--no-wait")
+    machines = str(shell.folder / "machines.json")
+    for words in (
+        ("init", machines, "--machine", "m1=127.0.0.1:7401,cores=3"),
+        ("status", "--check", "a", "--help"),
+        ("leave", "b", "c", "--help"),
+        ("simulate", "--machines", "--help"),
+    ):
+        result = shell.run(*words)
+        assert result.code == 0, (words, result)
+
+
+def use_lifetimes_and_mysql_escapes(shell: CommandLine, ask: Any) -> None:
+    ask("add", "bob", "vip", "-t", "typed-set", "--ttl", "3600")
+    file = shell.folder / "mysql.csv"
+    file.write_text('id,text\nmysql,"a\\\nb"\n')
+    ask("import", str(file), "--key", "id", "--value", "text", "--escape", "mysql")
+    assert ask("get", "mysql")["values"][0]["text"] == "a\nb"
 
 
 def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
