@@ -100,7 +100,8 @@ class MeteredCluster:
 
     def command(self, *words: str) -> str:
         """Run a ``kvorum`` command, and return its output."""
-        # The time of a backup determines the table id in a restore, and thus the partitions.
+        # The time and the software version in a backup determine the table id in a restore, and
+        # thus the partitions.
         calendar = mock.Mock(wraps=datetime)
         calendar.now = lambda _: datetime.fromtimestamp((EPOCH + self.schedule.now) / SECOND, UTC)
         with (
@@ -108,6 +109,7 @@ class MeteredCluster:
                 common_options, "Client", side_effect=lambda *_, **__: self.connect()
             ),
             mock.patch.object(repository, "datetime", calendar),
+            mock.patch("kvorum.__version__", "0.4.0"),
         ):
             result = kvorum(*words, "--nodes", str(self.world.address_of("a")))
         assert result.code == 0, result.err
