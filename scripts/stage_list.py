@@ -47,7 +47,7 @@ BY_FILE = ("-n", str(min(CORES + 1, 8)), "--dist", "loadfile")
 IN_PROCESS = ("unit", "property", "golden", "scripts", "tidy", "portable")
 ON_CLUSTERS = ("cluster", "conformance")
 INSTALLATION = "compiled/test_installed.py"
-SEEDS = "simulation/test_seeds.py"
+SEEDS = ("simulation/test_seeds.py", "simulation/api/test_programs.py")
 SMOKE = "cluster/test_smoke.py"
 TYPECHECK = ("python", "-m", "scripts.typecheck")
 
@@ -106,7 +106,7 @@ STAGES = (
     Stage(
         "seeds",
         Tier.CI,
-        folders=(SEEDS,),
+        folders=SEEDS,
         marks="long and not exhaustive",
         pytest_options=ALL_CORES,
         compiled=True,
@@ -130,14 +130,12 @@ STAGES = (
     Stage(
         "scenarios",
         folders=("simulation",),
-        ignored=(SEEDS,),
+        ignored=SEEDS,
         marks="long",
         pytest_options=ALL_CORES,
         background=True,
     ),
-    Stage(
-        "all-seeds", folders=(SEEDS,), marks="long and exhaustive", compiled=True, background=True
-    ),
+    Stage("all-seeds", folders=SEEDS, marks="long and exhaustive", compiled=True, background=True),
     # Drills assert on elapsed time, so they have only one worker.
     Stage("drill", folders=("drill",), compiled=True),
     Stage(

@@ -33,8 +33,8 @@ from tests.support.plans import (
 )
 from tests.support.seeds import assert_seeds_pass, first_seed
 
-BATCHES = 6  # The seeds are split into batches, so that parallel test workers can share them.
-SEEDS_PER_BATCH = 5
+BATCHES = 15  # The seeds are split into batches, so that parallel test workers can share them.
+SEEDS_PER_BATCH = 2
 
 MANY_SEEDS = 400
 OPERATIONS_MIN = 150  # The minimum average per seed.

@@ -23,6 +23,7 @@ def program():
     return Program(modules, compiled)
 
 
+@pytest.mark.long
 def test_no_interpreted_class_inherits_from_a_compiled_class_that_forbids_it(program):
     assert not program.forbidden_subclasses(), "use composition, or allow_interpreted_subclasses"
 

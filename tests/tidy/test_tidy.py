@@ -49,6 +49,7 @@ def test_no_file_violates_the_source_rules() -> None:
     assert not reported, "\n" + "\n".join(reported)
 
 
+@pytest.mark.long
 def test_every_module_is_used() -> None:
     sources = {
         module_name(path.relative_to(ROOT / "src")): ast.parse(path.read_text())

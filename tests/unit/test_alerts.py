@@ -126,6 +126,7 @@ def test_problem_of_a_machines_disk_or_clock_is_one_alert(tmp_path: Path) -> Non
     assert_firing(tmp_path, [f"Kvorum{alert} m3 west" for alert in alerts], faulty=faulty)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("retention_hours", "hour", "expected"),
     [

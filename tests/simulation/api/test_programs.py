@@ -10,7 +10,7 @@ from tests.support.api_model.plans import draw_program
 from tests.support.api_model.simulated import UNJUDGED, run_program, run_seed
 from tests.support.seeds import first_seed
 
-QUICK_BATCHES = 3
+QUICK_BATCHES = 1
 BATCHES = 20
 SEEDS_PER_BATCH = 8
 

@@ -147,6 +147,7 @@ def test_backup_has_the_write_or_is_marked_incomplete(scene, scenario, outcome):
     assert scene.world.failures == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("scenario", "mistake"), [case[::2] for case in CASES])
 def test_checker_catches_a_backup_that_overlooks_the_write(scene, scenario, mistake, monkeypatch):
     scenario(scene)
@@ -199,6 +200,7 @@ def test_checker_compares_the_restored_cluster_with_the_backup(scene, has_mistak
     assert scene.failed_checkers == ({"restore"} if has_mistake else set())
 
 
+@pytest.mark.long
 def test_seed_with_backups_is_deterministic():
     assert run_seed(3, draw_backup).digest == run_seed(3, draw_backup).digest
 

@@ -277,6 +277,7 @@ def test_restore_points_keep_the_promise(scenario):
         assert not scene.failed_checkers(), scene.world.failures
 
 
+@pytest.mark.long
 @pytest.mark.pure
 @pytest.mark.parametrize(("rule", "scenario", "mistake", "checker"), CASES)
 def test_checker_catches_the_removal_of_a_rule(rule, scenario, mistake, checker, monkeypatch):

@@ -19,9 +19,12 @@ from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import FAILED, OnRead, Prefetcher
 
 DELAYS_US = (1, 50, 200, 1500)
+OTHER_WORKLOADS = (draw_feeds, draw_follow, draw_regions)
 
 
-@pytest.mark.parametrize("draw", [draw_plan, draw_feeds, draw_follow, draw_regions])
+@pytest.mark.parametrize(
+    "draw", [draw_plan, *(pytest.param(draw, marks=pytest.mark.long) for draw in OTHER_WORKLOADS)]
+)
 @pytest.mark.parametrize("seed", [1])
 def test_simulation_passes_with_cold_stores(
     draw: Callable[[int], Plan], seed: int, monkeypatch: pytest.MonkeyPatch

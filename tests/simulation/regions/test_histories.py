@@ -419,6 +419,7 @@ def test_wiped_region_restarts_with_the_current_topology() -> None:
     assert epochs == [world.ring.epoch] * 3
 
 
+@pytest.mark.long
 def test_checker_catches_a_range_read_that_ignores_other_regions(monkeypatch: Patch) -> None:
     reads_ranges_in_one_region_only(monkeypatch)
     assert_checker_catches(

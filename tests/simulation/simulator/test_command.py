@@ -147,6 +147,7 @@ def test_unwritable_output_path_is_rejected_before_the_run(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_unreached_fault_points_are_listed_and_can_fail_the_run(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

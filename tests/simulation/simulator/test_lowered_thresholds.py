@@ -12,6 +12,7 @@ from kvorum.simulator.run import run_plan
 from kvorum.thresholds import CONSTANTS, THRESHOLDS
 
 
+@pytest.mark.long
 def test_threshold_is_lowered_only_during_its_run() -> None:
     plan = replace(draw_plan(1), faults=(), points=(), work=draw_plan(1).work[:20])
     assert run_plan(replace(plan, thresholds={"positions_max": 0})).crossings["positions_max"]

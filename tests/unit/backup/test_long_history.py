@@ -236,6 +236,7 @@ def test_damage_is_reported_before_and_after_a_merge(serve, tmp_path, offset):
 # Base backups.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reason", ["large log", "many files", "raised quorum", "keep"])
 def test_base_is_repeated_only_for_a_reason(cluster, serve, monkeypatch, tmp_path, reason):
     monkeypatch.setattr(base_schedule, "DAY_US", 4_000_000)

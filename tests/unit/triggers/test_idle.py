@@ -37,6 +37,7 @@ def check_prompt_delivery(cluster, table, seen):
         cluster.sleep(1.3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("resolution", "owner", "method"),
     [("atomic", ChangeFeeds, "_query_owners"), ("lww", Surveys, "begin")],

@@ -124,6 +124,7 @@ def test_outage_of_the_target_is_retried_with_growing_pauses(cluster, jobs, outa
     assert times[-1] - times[-2] == pytest.approx(6_400_000, rel=0.01)
 
 
+@pytest.mark.long
 def test_broken_handler_does_not_drain_the_table_even_if_it_is_restarted(jobs, letters):
     fill(jobs, 23)
     for _ in range(2):

@@ -87,6 +87,7 @@ def test_undo_reverts_changes_and_skips_conflicts_unless_told_to_overwrite(kind,
     assert numbers.all() == before | {"later": [3]}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_undo_of_a_reaped_delete_can_itself_be_undone(kind, client, incident):
     numbers = Numbers(client, kind)
@@ -306,6 +307,7 @@ def wait_until_reaped(incident, table, key):
     pytest.fail("the record is not reaped")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_key_that_has_its_damaged_contents_again_is_a_conflict(kind, client, incident):
     numbers = Numbers(client, kind)
@@ -325,6 +327,7 @@ def test_key_that_has_its_damaged_contents_again_is_a_conflict(kind, client, inc
     assert numbers.all() == {"changed": [2]}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS[:-1])
 def test_ignore_expiry_recovers_expired_values_but_not_deleted_ones(
     kind, cluster, client, incident
@@ -361,6 +364,7 @@ def test_ignore_expiry_recovers_expired_values_but_not_deleted_ones(
     assert numbers.all() == {"expired": [1], "in the base": [1]}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
     "cluster", [{"nodes": 4, "seed": 1}, {"nodes": 3, "seed": 2}], indirect=True
