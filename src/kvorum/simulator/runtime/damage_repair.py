@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 RESTART_US: Final = 200_000  # How long a node that restarts itself is down.
 ENGINE: Final = "engine"
+# Within the fault model, a node may seem to need an operator for this many rounds of its survey.
+# The incomplete owners of a new cluster can still catch up without it.
+BLOCKED_ROUNDS_MAX: Final = 20
 
 
 class SimulatedFiles:
@@ -77,6 +80,7 @@ class SimulatedRepair:
     def reset(self) -> None:
         """Forget the state of a process that has ended."""
         machine = self._machine
+        self._blocked_rounds = 0
         self.current = Repair(
             self.files,
             machine.member,
@@ -179,7 +183,9 @@ class SimulatedRepair:
             self.current.on_verdict(verdict)
             machine.start()
         elif survey.needs_operator and machine.process is None:
-            self._call_operator()
+            self._blocked_rounds += 1
+            if self._blocked_rounds > BLOCKED_ROUNDS_MAX or not machine.world.plan.inside:
+                self._call_operator()
 
     def _response(self, survey: RefillSurvey, member: int) -> RefillResponse | None:
         me, world = self._machine.member, self._machine.world
