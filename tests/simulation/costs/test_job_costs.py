@@ -17,9 +17,10 @@ import pytest
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.replicas import table_stats
 from kvorum.protocol.replicas.due_work import DueWork
+from kvorum.protocol.replicas.read_checks import ReadChecks
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
-from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, POSITIONS_MAX
+from kvorum.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND, POSITIONS_MAX
 from tests.support.command_line import connect_commands_to, kvorum
 from tests.support.job_costs import KEYS, VALUES, Scale, Scenario, count_costs
 
@@ -28,6 +29,9 @@ pytestmark = [pytest.mark.long, pytest.mark.pure]
 NODES: Final = 4  # With more nodes than replicas, no node can serve a whole table by itself.
 BUDGET: Final = 200  # Rows a second for the verification of reads.
 GROWTH_MAX: Final = 1.5
+# The verification of a read covers its whole Merkle leaf, but only up to a fixed number of rows.
+VERIFIED_GROWTH_MAX: Final = CHECKED_LEAF_ROWS.value / Scale().records
+LIMITS: Final = {"rows": GROWTH_MAX, "messages": GROWTH_MAX, "verified rows": VERIFIED_GROWTH_MAX}
 SLACK: Final = 30  # Allows for gossip and other periodic work that coincides with a job.
 # The jobs whose cost may grow, with the amount on which it depends and the reason.
 EXCEPTIONS: Final = {
@@ -144,10 +148,23 @@ JOBS: Final[dict[str, Callable[[Scenario], object]]] = {
 }
 
 
+def count_verification_separately(costs: Counter[str], patch: pytest.MonkeyPatch) -> None:
+    check_reads = ReadChecks.check_reads
+
+    def counted(checks: ReadChecks) -> None:
+        before = costs["rows"]
+        check_reads(checks)
+        costs["verified rows"] += costs["rows"] - before
+        costs["rows"] = before
+
+    patch.setattr(ReadChecks, "check_reads", counted)
+
+
 def costs_at(scale: Scale) -> dict[str, Counter[str]]:
     results = {}
     with pytest.MonkeyPatch.context() as patch, TemporaryDirectory() as folder:
         costs = count_costs(patch)
+        count_verification_separately(costs, patch)
         # The number of partitions must be a power of two, so the cluster rounds it up.
         patch.setattr(cluster_module, "PARTITIONS_PER_NODE", scale.partitions // NODES)
         # A table scan reads through gaps in which it expects few records. That estimate assumes
@@ -176,8 +193,8 @@ def jobs_that_grow_with(amount: str) -> dict[str, str]:
     return {
         job: f"from {small[job][unit]} to {large[job][unit]} {unit}"
         for job in JOBS
-        for unit in ("rows", "messages")
-        if large[job][unit] > GROWTH_MAX * small[job][unit] + SLACK
+        for unit, growth_max in LIMITS.items()
+        if large[job][unit] > growth_max * small[job][unit] + SLACK
         and (job, amount) not in EXCEPTIONS
     }
 
