@@ -49,10 +49,14 @@ def draw_throttled(seed: int) -> Plan:
     return on_table(EXPIRING, calm_plan(seed, ["limit"] + ["issue"] * 20))
 
 
+def draw_moving_items(seed: int) -> Plan:
+    """Uneven delays let a write pass between a query's reads of an index entry and of its item."""
+    plan = calm_plan(seed, ["update"] * 30 + ["job"] * 6 + ["query"] * 80, SECOND)
+    return on_table(INDEXED, replace(plan, jitter=10_000))
+
+
 PLANS = {
-    mistakes.drops_an_item_that_moves_during_a_query: lambda seed: on_table(
-        INDEXED, calm_plan(seed, ["update", "job"] + ["transact"] * 8 + ["query"] * 80)
-    ),
+    mistakes.drops_an_item_that_moves_during_a_query: draw_moving_items,
     mistakes.needs_the_catalog_for_every_table: lambda seed: replace(
         calm_plan(seed, ["update"]), members=6
     ),
@@ -92,6 +96,11 @@ def draw_for(mistake, seed: int) -> Plan:
 
 def test_guarantees_hold_under_faults() -> None:
     assert_seeds_pass(draw_dynamodb, 8)
+
+
+@pytest.mark.parametrize("seed", [2, 6, 8])
+def test_queries_return_items_that_move(seed: int) -> None:
+    assert not run_plan(draw_moving_items(seed)).failures
 
 
 def test_contended_updates_of_an_index_key_all_succeed_with_few_requests() -> None:
