@@ -88,20 +88,21 @@ def test_long_move_reports_true_sizes_and_estimates():
 
     add_member(world)
     cluster.sleep(2)
-    estimates = []
+    estimates, received = [], {}
     while not cluster.has_settled(4):
         check_size()
         statuses = {process.node.name: process.node.status(0) for process in world.running}
         moves = moves_of(world.ring.topology, statuses)
-        if moves.coming:
-            last_seen_moving = world.schedule.now / 1e6
+        received[world.schedule.now / 1e6] = world.process(4).env.counters.exchange_received
         if moves.receiving and moves.seconds:
             estimates.append((world.schedule.now / 1e6, moves.seconds))
             assert_mentions(moves_text(moves), "left, limited by the")
         cluster.sleep(0.5)
     middle_at, middle = estimates[len(estimates) // 2]
     assert middle > 3
-    assert middle == pytest.approx(last_seen_moving - middle_at, rel=0.5)
+    # The estimate covers the transfer. Status reports the verification after it separately.
+    transferred_at = min(at for at, count in received.items() if count == max(received.values()))
+    assert middle == pytest.approx(transferred_at - middle_at, rel=0.5)
 
     decommission(world, world.machines[4])
     while not cluster.has_settled(3):
