@@ -7,16 +7,19 @@ from typing import Any
 import pytest
 
 from kvorum.model.quorum import Durability
+from kvorum.simulator.faults.machine_faults import MACHINE_FAULTS
 from kvorum.simulator.faults.node_faults import FAULTS
 from kvorum.simulator.plans.generate import INSIDE, LARGE_CLUSTER_SIZES, OUTSIDE, draw_plan
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.plans.generate_feeds import draw_feeds
+from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import STARTUP_US, Run, run_plan
+from tests.support.api_model.plans import draw_program
 from tests.support.mistake_plans import PLANS
 from tests.support.plans import draw_cuts, draw_home
 
@@ -138,13 +141,16 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     cuts |= {fault.kind for seed in range(200) for fault in draw_regions(seed).faults}
     cuts |= {fault.kind for seed in range(20) for fault in draw_home(seed).faults}
     cuts |= {fault.kind for seed in range(40) for fault in draw_feeds(seed).faults}
+    cuts |= {fault.kind for seed in range(100) for fault in draw_machines(seed).faults}
+    cuts |= {fault.kind for seed in range(100) for fault in draw_program(seed).faults}
     cuts |= {fault.kind for plan in plans for fault in with_variations(plan).faults}
     assert {fault.kind for plan in plans for fault in plan.faults} | cuts == set(FAULTS)
     moves = {"join", "leave"}
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    assert others == {"apart", "replace_all", *REGION_FAULTS, *WRONG_CLOCK_KINDS, *DAMAGE}, (
+    single = {"apart", "replace_all", "isolate_client", "reset_client"}
+    assert others == {*single, *REGION_FAULTS, *MACHINE_FAULTS, *WRONG_CLOCK_KINDS, *DAMAGE}, (
         "only specialized plans have these faults"
     )
     assert {table.sloppy for plan in plans for table in plan.tables} == {True, False}
