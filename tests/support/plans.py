@@ -238,6 +238,7 @@ def draw_frozen_node(seed: int, lww: bool = False) -> Plan:
             (SECOND // 10, ["replace"]),
             (3 * SECOND // 10, ["replace", "remove"]),
             (SECOND, ["replace"]),
+            (3 * SECOND // 2, ["get"]),  # A late delete's tombstone has not been removed yet.
             (3 * SECOND, ["get"]),
         )
         for client in range(clients)
