@@ -180,7 +180,8 @@ class Operator:
         client.end()
         for request in client.failed:
             # All nodes that the client knows may be down for a moment during a restart.
-            assert any(text in request.error for text in (*expected_errors, "Connection refused"))
+            causes = (*expected_errors, "Connection refused")
+            assert any(text in request.error for text in causes), request.error
             assert request.ended > self._step_times[turn]
         self._written += client.written
 

@@ -182,7 +182,8 @@ class Curl(Traffic):
 _output_lock = threading.Lock()
 
 
-def run_and_report(kind: str, key: str, ask: Callable[[], object]) -> None:
+def run_and_report(kind: str, key: str, ask: Callable[[], object]) -> bool:
+    """Run a request, print its outcome, and return whether it has succeeded."""
     began, start = time.time(), time.monotonic()
     error = ""
     try:
@@ -193,6 +194,7 @@ def run_and_report(kind: str, key: str, ask: Callable[[], object]) -> None:
     with _output_lock:
         sys.stdout.write(line + "\n")
         sys.stdout.flush()
+    return not error
 
 
 def is_over() -> bool:
@@ -230,13 +232,13 @@ def put_and_get_on_new_client(addresses: str, key: str) -> None:
 def put_and_get(client: kvorum.Client, key: str) -> None:
     table = client.table("default")
     value = key.encode()
+    is_written = run_and_report("put", key, lambda: table.put(key, value))
 
     def get() -> None:
         values = table.get(key).values
-        if values != (value,):
+        if values != (value,) and (is_written or values):
             raise kvorum.KvorumError(f"the get returned {values}")
 
-    run_and_report("put", key, lambda: table.put(key, value))
     run_and_report("get", key, get)
 
 
