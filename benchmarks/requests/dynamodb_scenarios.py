@@ -36,8 +36,12 @@ class Ratio(NamedTuple):
 def _cpu_us(servers: Servers, requests: list[Request], rounds: int, connections: int) -> float:
     settle(servers.cluster.pids)
     samples = [servers.measure(requests, connections) for _ in range(rounds)]
-    if any(sample.failed for sample in samples):
-        raise ClusterFailed(f"some {requests[0].operation} requests have failed")
+    for sample in samples:
+        if sample.failed:
+            operation = requests[0].operation
+            raise ClusterFailed(
+                f"{sample.failed} {operation} requests failed: {sample.first_error}"
+            )
     return median(sample.cpu_us for sample in samples)
 
 
