@@ -26,6 +26,9 @@ node serves no get or put, neither as a coordinator nor as a replica. The first 
 once. The minimum is higher while partitions move and requests keep the node busy, because only the
 completion of a join can relieve a saturated cluster.
 
+**Priority inheritance.** While a request waits for a task, that task gets a further step in each
+run, outside the share. Otherwise the request's own latency would reduce the share that it needs.
+
 **Charges.** Background work also causes work outside its own steps, such as storing the records
 that this node has requested. That work is charged to the budget too. Otherwise two nodes that each
 send as much as their budget allows would overload the node that receives.
@@ -107,6 +110,10 @@ class Task(ABC):
 
     # Whether the task needs its share even if long iterations leave room for only a few steps.
     has_deadlines = False
+
+    def is_awaited(self) -> bool:
+        """Return whether a client's request is blocked until this task has done some work."""
+        return False
 
     @abstractmethod
     def work_for(self, allowance: int) -> int:
@@ -259,11 +266,12 @@ class BackgroundScheduler:
         self.stepped_at = now
         self._make_up_for_delay(now)
         self._step()
+        is_awaited = self._step_awaited()
         self._armed = False
         if self._active:
             # Pause until the budget allows another step. If the last step cost more than was
             # available, ``_tokens`` is negative, and the pause is correspondingly longer.
-            pause = (STEP_UNITS_MIN - self._tokens) * FULL_SHARE // self.share
+            pause = 0 if is_awaited else (STEP_UNITS_MIN - self._tokens) * FULL_SHARE // self.share
             self._arm(now + max(pause, PAUSE_MIN_US))
         else:
             self._tokens = min(self._tokens, STEP_UNITS_MAX)
@@ -283,6 +291,16 @@ class BackgroundScheduler:
             left_us -= used_us
             if is_waiting:
                 return  # A read in a thread, for example, cannot finish in this step.
+
+    def _step_awaited(self) -> bool:
+        """Run the tasks that block requests, without charge. Return whether there were any."""
+        awaited, tokens = [task for task in self._active if task.is_awaited()], self._tokens
+        for task in awaited:
+            self._active.remove(task)
+            self._tokens = STEP_UNITS_MAX
+            self._run(task, STEP_US_MAX)
+        self._tokens = tokens
+        return len(awaited) > 0
 
     def _make_up_for_delay(self, now: int) -> None:
         """Give the tasks with deadlines the maximum share of the time that this step is late."""

@@ -1,6 +1,7 @@
 """A node with damaged files gives no wrong answer, harms no replica, and refills itself."""
 
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -8,11 +9,13 @@ from kvorum.admin.restart_check import check_restart
 from kvorum.admin.status import faults_of
 from kvorum.errors import ChangesLost, Conflict, KvorumError
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.raft import cross_checks
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.log import raft_state_key
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
+from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.simulator.runtime import machine as machines
@@ -559,3 +562,35 @@ def test_first_commit_of_a_log_is_quick_while_a_check_is_open(under_load):
         client = cluster.client()
         client.create_table("accounts", resolution="atomic")
         assert client.table("accounts").add("k").value == b"1"
+
+
+def fill_queue(lab, jobs):
+    lab.accounts.put_many((("k", f"{number:04}"), b"job") for number in range(jobs))
+    lab.flush()
+
+
+@pytest.mark.pure
+def test_read_that_no_follower_confirms_does_not_wait_for_the_background_share(lab, monkeypatch):
+    """Followers give no opinion on a queue with more new tombstones than they skip at once."""
+    monkeypatch.setattr(cross_checks, "CHUNKS_MAX", 0)
+    monkeypatch.setattr(BackgroundScheduler, "_step", lambda _: None)
+    fill_queue(lab, 200)
+    counters = lab.node(lab.leader).env.counters
+    before = counters.records_scanned
+    assert len(list(lab.accounts.range("k", limit=10))) == 10
+    assert counters.records_scanned - before > 200
+
+
+def test_waiting_verifications_of_one_leaf_share_a_scan(lab):
+    fill_queue(lab, 30)
+    node, verified = lab.node(lab.leader), []
+    keys, before = lab.rows_of(lab.leader, "accounts"), node.env.counters.records_scanned
+
+    def verify_each():
+        for key in keys:
+            node.scrub.verify(key, key + b"\0", partial(verified.append, key))
+
+    lab.machine(lab.leader).process.defer(verify_each)
+    lab.cluster.sleep(1)
+    assert verified == keys
+    assert node.env.counters.records_scanned - before < 3 * len(keys)

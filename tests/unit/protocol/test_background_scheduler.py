@@ -363,3 +363,21 @@ def test_task_with_deadlines_gets_its_share_although_iterations_are_long(monkeyp
         scenario.timers.fire(scenario.env.now)
     assert 0.8 * MAX_SHARE < expiry.spent * FULL_SHARE / (10 * SECOND) <= MAX_SHARE
     assert len(other.allowances) >= 500
+
+
+class AwaitedWork(FixedWork):
+    def is_awaited(self) -> bool:
+        return self.left > 0
+
+
+def test_task_that_blocks_a_request_does_not_wait_for_the_share_or_take_it_from_others():
+    scenario = SchedulerScenario(NodeConfig(background_share_max_percent=5))
+    awaited, other = AwaitedWork(100 * STEP_UNITS_MAX, STEP_UNITS_MAX), FixedWork(10**9)
+    scenario.background.wake(other)
+    scenario.background.wake(awaited)
+    scenario.run(100_000, LOW_LATENCY_US)
+    assert awaited.left == 0
+    assert max(scenario.slices) <= 3 * STEP_UNITS_MAX
+    before = other.left
+    scenario.run(SECOND, LOW_LATENCY_US)
+    assert before - other.left == pytest.approx(0.05 * SECOND, rel=0.05)

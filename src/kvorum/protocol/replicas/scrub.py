@@ -63,6 +63,13 @@ class _Doubt:
         self.verified_to, self.end = leaves_between(lo, hi)
         self.callbacks: list[Callable[[], None]] = []
 
+    def try_widen(self, lo: bytes, hi: bytes) -> bool:
+        """Include another range if it has the same leaves. The scan must not have begun."""
+        if leaves_between(lo, hi) != (self.verified_to, self.end):
+            return False
+        self.lo, self.hi = min(self.lo, lo), max(self.hi, hi)
+        return True
+
 
 class Scrub(Task):
     """The background task that recomputes and verifies the Merkle leaves of one store."""
@@ -167,11 +174,15 @@ class Scrub(Task):
         """Verify the records with ``lo <= key < hi`` as soon as possible."""
         if not self._doubts:
             self._scanner.stop()
-        if len(self._doubts) < 2 or (self._doubts[-1].lo, self._doubts[-1].hi) != (lo, hi):
+        if len(self._doubts) < 2 or not self._doubts[-1].try_widen(lo, hi):
             self._doubts.append(_Doubt(lo, hi))
         if on_done is not None:
             self._doubts[-1].callbacks.append(on_done)
         self._background.wake(self)
+
+    @override
+    def is_awaited(self) -> bool:
+        return any(len(doubt.callbacks) > 0 for doubt in self._doubts)
 
     def _settle_doubt(self, rows: list[tuple[bytes, bytes]], first: int, reached: int) -> None:
         """Account for the rows that the scan has just read from these leaves."""
