@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.client.sync_client import Client
+from kvorum.errors import QuorumNotMet
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import KVORUM
@@ -126,5 +127,15 @@ def test_single_node_grows_to_three_cores_shrinks_and_grows_again(
     shutil.rmtree(machine.data / "m-3")
     restart(cores=3, starts=3)
     assert members().keys() == {"m", "m-2", "m-3"}
-    with Client([address], timeout_seconds=60) as client:
-        assert {found.value for found in client.table("default").get_many(keys)} == {b"kept"}
+
+    def has_read_all_keys() -> bool:
+        """A sloppy read would ask a fallback node while a key's only owner is still connecting."""
+        with Client([address], timeout_seconds=60) as client:
+            try:
+                results = client.table("default").get_many(keys, sloppy=False)
+            except QuorumNotMet:
+                return False
+        assert {found.value for found in results} == {b"kept"}
+        return True
+
+    wait_until(has_read_all_keys, "the owners stay unreachable", TIMEOUT_SECONDS)
