@@ -265,6 +265,10 @@ class Site:
             only_given=only_given,
         )
 
+    def port_of(self, address: str) -> int:
+        """Return the loopback port that stands for an address in the manual."""
+        return int(self._localize(address).rpartition(":")[2])
+
     def _localize(self, text: str) -> str:
         def loopback(address: re.Match[str]) -> str:
             network, machine = int(address[1]), int(address[2])
@@ -320,9 +324,12 @@ def restorable_time(site: Site, address: str = EU) -> str:
     # A restore has the writes that were acknowledged two seconds before its time.
     wanted = time.time() + 2
     with site.connect(address) as client:
+        # Other members may be dead, for example those of a region that is being removed.
+        port = site.port_of(address)
+        name = [member.name for member in client.topology.members if member.port == port][-1]
 
         def latest() -> int:
-            period = client.status(client.topology.members[0].name).restorable
+            period = client.status(name).restorable
             return 0 if period is None else period.latest
 
         wait_until(lambda: latest() > wanted, "no time becomes restorable", TIMEOUT_SECONDS)
