@@ -1,4 +1,7 @@
-"""Every case in which a test accepts less than the guarantees, and where the manual admits it.
+"""Every case in which a test accepts less than the guarantees.
+
+Each exemption is either a ``Limit``, which no design avoids and which the manual must state, or a
+``KnownFault``, which should be fixed. The fix of a fault removes its entry and its excuse.
 
 A checker first finds a violation, and only then asks whether an exemption covers that key at that
 time. ``checks/data_loss.py`` answers this for lost disks. A run counts the uses of each exemption.
@@ -9,75 +12,95 @@ during a fault counts as a use, but its key is still fully checked.
 """
 
 from collections import Counter
+from dataclasses import dataclass
 from enum import Enum, unique
+
+
+@dataclass(frozen=True)
+class Limit:
+    """A limit that no design avoids: a section of the manual, and a quotation from that section."""
+
+    link: str
+    quotation: str
+
+
+@dataclass(frozen=True)
+class KnownFault:
+    """A fault that a better design would avoid, and the manual's warning about it, if any."""
+
+    description: str
+    link: str = ""
+    quotation: str = ""
 
 
 @unique
 class Exemption(Enum):
-    """A published limitation: a section of the manual, and a quotation from that section."""
+    """The reasons for which a checker may accept a violation."""
 
     # Losses that no replication can prevent.
 
     # A write whose acknowledged copies were all destroyed, or a Raft log that lost its majority.
-    LOST_REPLICAS = (
+    LOST_REPLICAS = Limit(
         "operate/disaster-recovery.md#recovery-points",
         "Writes that had not reached the third replica are lost",
     )
     # A table, a user's change or a topology, on the nodes that have lost it with their data.
-    LOST_METADATA = (
+    LOST_METADATA = Limit(
         "limitations.md#after-several-faults-at-once",
         "Table settings, users and the topology can be lost too",
     )
     # A write whose partition has moved to nodes without disks, which have all stopped since. Also a
     # request that fails for lack of disks.
-    MEMORY_ENGINE = ("operate/engines.md#storage-engines", "The node loses all data when it stops")
+    MEMORY_ENGINE = Limit(
+        "operate/engines.md#storage-engines", "The node loses all data when it stops"
+    )
     # A key that has no intact replica left.
-    CORRUPT_EVERYWHERE = (
+    CORRUPT_EVERYWHERE = Limit(
         "limitations.md#after-several-faults-at-once",
         "A record that is corrupt on all replicas cannot be read",
     )
     # The writes and responses of a region that was declared lost.
-    FAILOVER = (
+    FAILOVER = Limit(
         "limitations.md#by-an-operators-action",
         "loses the writes within the replication lag",
     )
     # A write that asked for one disk, on a member that the cluster has forgotten.
-    FORGOTTEN_NODE = (
+    FORGOTTEN_NODE = Limit(
         "operate/cluster.md#remove-dead-nodes-automatically",
         "this loses writes that were only on that node's disk",
+    )
+    # Replicas that an older release has put on one machine, until ``kvorum spread`` has run.
+    OLDER_PLACEMENT = Limit(
+        "concepts.md#machines-and-zones",
+        "stay where they are until you run `kvorum spread`",
     )
 
     # A node that keeps running with a bad disk or clock.
 
     # The atomic keys of a node's partitions, from the moment at which its disk image is restored.
-    ROLLED_BACK_VOTER = (
+    ROLLED_BACK_VOTER = Limit(
         "operate/failures.md#a-disk-was-rolled-back",
         "the node can vote in Raft elections without the writes that it had acknowledged",
     )
-    # A row that a bare engine hides in the engine tests. No simulation uses this.
-    UNNOTICED_DAMAGE = (
-        "limitations.md#after-several-faults-at-once",
-        "Some damage is found late",
-    )
     # A deleted value, on replicas whose disks no longer record the removal of its tombstone.
-    REVIVED_VALUE = (
+    REVIVED_VALUE = Limit(
         "operate/failures.md#copies-that-were-set-aside",
         "can hold values that were deleted long ago",
     )
     # The simulator gives a new disk to a node that can neither open its files nor refill itself.
-    REPLACED_BY_OPERATOR = (
+    REPLACED_BY_OPERATOR = Limit(
         "operate/failures.md#if-a-refill-is-not-possible",
         "If several owners cannot open their files, they stay down",
     )
     # The simulator restarts a node whose sync has failed.
-    RESTARTED_BY_OPERATOR = (
+    RESTARTED_BY_OPERATOR = Limit(
         "operate/failures.md#disks",
         "Check the disk, and then restart the node",
     )
     # Expiry and last-write-wins keys after ``clock_far_off``, which can affect most clocks, or a
     # node without peers. Also expiry that waits for the scrub after such clocks were set back. The
     # single wrong clock of ``faults/clock_faults.py`` has no exemption.
-    UNCORRECTABLE_CLOCKS = (
+    UNCORRECTABLE_CLOCKS = Limit(
         "limitations.md#after-several-faults-at-once",
         "Wrong clocks need a majority to correct them",
     )
@@ -85,19 +108,19 @@ class Exemption(Enum):
     # The order and visibility of writes.
 
     # Two writes of a last-write-wins key that are closer together than their nodes' clocks.
-    CLOCK_ORDER = ("concepts.md#clocks", "A write can lose to an earlier one")
+    CLOCK_ORDER = Limit("concepts.md#clocks", "A write can lose to an earlier one")
     # A write with ``retry=True`` that a later write has not replaced.
-    DUPLICATE_SIBLING = (
+    DUPLICATE_SIBLING = Limit(
         "reference/python.md#errors-and-retries",
         "It can appear as a sibling of a later write",
     )
     # A read that fallback nodes, recovering owners or another region may have served.
-    STALE_READ = (
+    STALE_READ = Limit(
         "limitations.md#consistency-and-availability",
         "a read can miss an acknowledged write",
     )
     # An item whose index key changes during a Scan, or during a Query of several pages.
-    MOVING_ITEM = (
+    MOVING_ITEM = Limit(
         "limitations.md#data-model",
         "can miss or repeat an item whose index key changes meanwhile",
     )
@@ -105,44 +128,38 @@ class Exemption(Enum):
     # Availability.
 
     # A request that fails after a fault. Drills and the soak test accept such errors too.
-    FAILED_REQUEST = (
+    FAILED_REQUEST = Limit(
         "operate/availability.md#availability",
         "A write that is in progress when a failure begins can have an unknown outcome",
     )
     # A request that fails on a node which has reached one of its limits.
-    OVERLOAD = ("operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`")
+    OVERLOAD = Limit(
+        "operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`"
+    )
     # A slow put that was sent around the time of a failure.
-    WAITING_PUT = (
+    WAITING_PUT = Limit(
         "reference/python.md#errors-and-retries",
         "A waiting write is resent only to the same node",
     )
-    # A request in the first seconds of a cluster whose regions were started by hand.
-    NEW_REGIONS = (
-        "operate/regions.md#create-a-cluster-with-regions",
-        "For the first few seconds, the nodes refuse writes",
-    )
     # A put for which only replicas with empty disks are available.
-    EMPTY_REPLICAS = (
+    EMPTY_REPLICAS = Limit(
         "operate/availability.md#other-operations",
         "A node with an empty disk accepts writes only after",
-    )
-    # A DynamoDB call on a node with a new disk, if there is a second such node.
-    EMPTY_CATALOG = (
-        "reference/dynamodb.md#outages",
-        "New nodes that can reach only each other report all tables as missing",
     )
 
     # Consumers.
 
     # The changes of a table that may have exceeded the limit on their size or age.
-    TRIMMED_CHANGES = ("changes.md#how-long-changes-are-kept", "Nodes keep changes for one day")
+    TRIMMED_CHANGES = Limit(
+        "changes.md#how-long-changes-are-kept", "Nodes keep changes for one day"
+    )
     # The earlier changes of a partition that lost a disk while another replica was catching up.
-    UNCOPIED_CHANGES = (
+    UNCOPIED_CHANGES = Limit(
         "changes.md#how-long-changes-are-kept",
         "counts as lost until it has caught up",
     )
     # A key whose last delivery the cluster has forgotten (``checks/lost_deliveries.py``).
-    LOST_RECEIPT = (
+    LOST_RECEIPT = Limit(
         "changes.md#after-a-loss-of-data",
         "The keys that the consumer received last may then stay wrong",
     )
@@ -150,31 +167,75 @@ class Exemption(Enum):
     # Backups.
 
     # A write that is on fewer nodes than its table's write quorum.
-    BACKUP_BELOW_QUORUM = (
+    BACKUP_BELOW_QUORUM = Limit(
         "operate/backup.md#incomplete-backups",
         "the backup lacks it without being marked incomplete",
     )
     # The backup of a healed cluster that still has corrupt records.
-    BACKUP_OF_DAMAGE = ("operate/backup.md#incomplete-backups", "or had damaged records")
+    BACKUP_OF_DAMAGE = Limit("operate/backup.md#incomplete-backups", "or had damaged records")
     # The writes in a brief gap at the end of a backup, which the restore has mentioned.
-    FINAL_GAP = ("operate/restore.md#choose-what-to-restore", "the command only prints a note")
+    FINAL_GAP = Limit("operate/restore.md#choose-what-to-restore", "the command only prints a note")
 
-    # Disk space.
+    # Known faults.
 
+    # In the accident runs, a node that was being refilled when another node lost writes counts as a
+    # lost disk.
+    REFILL_FROM_EMPTY_NODE = KnownFault("a refill from an empty node deletes the last replica")
+    # A row that a bare engine hides in the engine tests. No simulation uses this.
+    UNNOTICED_DAMAGE = KnownFault(
+        "an engine without page checksums can hide a row",
+        "limitations.md#after-several-faults-at-once",
+        "Some damage is found late",
+    )
+    # A request in the first seconds of a cluster whose regions were started by hand.
+    NEW_REGIONS = KnownFault(
+        "new regions refuse requests instead of delaying them",
+        "operate/regions.md#create-a-cluster-with-regions",
+        "For the first few seconds, the nodes refuse writes",
+    )
+    # A DynamoDB call on a node with a new disk, if there is a second such node.
+    EMPTY_CATALOG = KnownFault(
+        "empty nodes report existing tables as missing",
+        "reference/dynamodb.md#outages",
+        "New nodes that can reach only each other report all tables as missing",
+    )
     # The hints for one owner, after a partition has moved.
-    READDRESSED_HINTS = (
+    READDRESSED_HINTS = KnownFault(
+        "hints exceed their limit after a partition has moved",
         "reference/settings.md#replication-and-repair",
         "Rebalancing can cause the limit to be exceeded",
     )
     # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted.
-    INTERRUPTED_CALL = (
+    INTERRUPTED_CALL = KnownFault(
+        "an interrupted DynamoDB call leaves records behind",
         "reference/dynamodb.md#interrupted-transactions",
         "can also leave a small commit record that never expires",
     )
+    # A partition of an older placement that is on fewer machines than it was at the start.
+    JOIN_BEFORE_SPREAD = KnownFault(
+        "a join or a leave before `kvorum spread` can put more replicas on one machine",
+        "concepts.md#machines-and-zones",
+        "could otherwise put even more replicas on one machine",
+    )
+    # A slow link that carries up to ``CARRIED_PER_NEEDED_IN_CATCH_UP_MAX`` times the missed data.
+    REPEATED_CATCH_UP = KnownFault(
+        "two Merkle diffs request the same records",
+        "operate/availability.md#slow-links",
+        "A catch-up can send some records twice",
+    )
+    # In the API model, ``UnknownTable`` during a fault, for a table or consumer with a reused name.
+    UNKNOWN_RECREATED_TABLE = KnownFault(
+        "a table that has replaced a dropped one is reported as unknown",
+        "limitations.md#performance",
+        "can raise `UnknownTable`",
+    )
 
-    def __init__(self, link: str, quotation: str) -> None:
-        self.link = link
-        self.quotation = quotation
+    def __init__(self, reason: Limit | KnownFault) -> None:
+        self.link = reason.link
+        self.quotation = reason.quotation
+        self.kind = "limit" if isinstance(reason, Limit) else "known fault"
+        # What a report prints beside the label.
+        self.explanation = reason.link if isinstance(reason, Limit) else reason.description
 
     @property
     def label(self) -> str:
@@ -183,6 +244,15 @@ class Exemption(Enum):
 
     def when(self, applies: bool) -> "Exemption | None":
         return self if applies else None
+
+
+def describe_uses(uses: Counter[str]) -> list[str]:
+    """Return a line for each exemption that was used, given the numbers of uses by label."""
+    return [
+        f"{uses[one.label]:>8} {one.label} ({one.kind}: {one.explanation})"
+        for one in Exemption
+        if uses[one.label]
+    ]
 
 
 class ExemptionLog:

@@ -46,7 +46,9 @@ def test_guarantees_hold_when_machines_fail() -> None:
 def test_loss_of_a_machine_with_all_replicas_of_an_older_placement_is_excused() -> None:
     """A join moves the last other replica to that machine, because nobody has run ``spread``."""
     assert draw_machines(93000002).placed_by_node
-    assert not run_seed(93000002, draw_machines).failures
+    result = run_seed(93000002, draw_machines)
+    assert not result.failures
+    assert result.exemptions["join_before_spread"]
 
 
 @pytest.mark.long

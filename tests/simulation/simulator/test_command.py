@@ -61,6 +61,7 @@ def test_json_output_has_the_totals_of_all_seeds(capsys: pytest.CaptureFixture[s
     assert sum(totals["faults"].values()) > 0
     assert totals["virtual_hours"] > 0
     assert totals["exemptions"]["failed_request"] > 0
+    assert totals["exemption_kinds"]["failed_request"] == "limit"
     assert totals["fully_checked_share"] == totals["fully_checked_keys"] / totals["keys"]
     assert any(totals["threshold_crossings"].values())
 

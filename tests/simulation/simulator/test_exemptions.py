@@ -1,4 +1,4 @@
-"""Every exemption is a published limitation, and covers no more than its cause."""
+"""Every exemption is a published limit or a known fault, and covers no more than its cause."""
 
 import re
 from pathlib import Path
@@ -24,13 +24,15 @@ def section(link: str) -> str:
     return " ".join(re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", text).split())
 
 
-@pytest.mark.parametrize("exemption", Exemption)
+@pytest.mark.parametrize("exemption", [one for one in Exemption if one.kind == "limit" or one.link])
 def test_manual_states_the_limitation(exemption: Exemption) -> None:
+    assert exemption.quotation
     assert exemption.quotation in section(exemption.link)
 
 
 def test_every_exemption_is_needed_by_some_checker() -> None:
     files = list((ROOT / "src" / "kvorum" / "simulator").rglob("*.py"))
+    files += (ROOT / "tests" / "support").rglob("*.py")
     files.append(ROOT / "tests" / "conformance" / "test_engine_faults.py")
     source = "".join(file.read_text(encoding="utf-8") for file in files)
     assert set(re.findall(r"Exemption\.([A-Z_]+)", source)) == set(Exemption.__members__)

@@ -12,9 +12,6 @@ pytestmark = pytest.mark.long
 # Each of these values takes longer than ``peer_dead_timeout_ms``.
 FEW_LARGE = (1, 3, 700_000)
 MANY_SMALL = (2, 600, 5_000)
-# With some seeds, two Merkle diffs ask for the same records before those have begun to arrive, and
-# a catch-up exceeds the limit. The manual admits this.
-CATCH_UP_SEED = 8
 
 
 def used_table(cluster, resolution="lww"):
@@ -28,13 +25,13 @@ def used_table(cluster, resolution="lww"):
 @pytest.mark.parametrize("resolution", ["lww", "atomic"])
 @pytest.mark.parametrize(("mbit", "count", "size"), [FEW_LARGE, MANY_SMALL, (1000, 30, 700_000)])
 def test_restarted_node_receives_its_missed_writes_once(resolution, mbit, count, size):
-    with Cluster(seed=CATCH_UP_SEED) as cluster:
+    with Cluster() as cluster:
         table, values = used_table(cluster, resolution), random_values(count, size)
         cluster.kill("c")
         table.set_many(values)
         link = SlowLink(cluster, mbit, "c")
         cluster.start("c")
-        link.check(values)
+        link.check(values, is_catch_up=True)
         assert "peer_mute" not in cluster.trace
 
 
@@ -57,14 +54,14 @@ def test_anti_entropy_does_not_repeat_hints_that_are_on_their_way(mbit, count, s
 @pytest.mark.parametrize("is_cut", [False, True])
 @pytest.mark.parametrize(("mbit", "count", "size"), [FEW_LARGE, MANY_SMALL])
 def test_writes_cross_between_regions_once(is_cut, mbit, count, size):
-    with Cluster(regions=("eu", "us"), seed=CATCH_UP_SEED) as cluster:
+    with Cluster(regions=("eu", "us")) as cluster:
         table, values = used_table(cluster), random_values(count, size)
         if is_cut:
             cluster.cut("us")
         link = SlowLink(cluster, mbit, "def")
         table.set_many(values)
         cluster.heal()
-        link.check(values)
+        link.check(values, is_catch_up=is_cut)
 
 
 def test_write_to_another_region_is_not_repeated_if_its_first_packets_are_delayed():

@@ -11,6 +11,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.damage_repair import RESTART_US
 from kvorum.storage.damage_report import RepairStage
 from kvorum.testing import Cluster
@@ -266,11 +267,15 @@ class Run:
 
     def _check_value(self, name, key, value):
         expected = self.expected[name][key]
-        damaged = self._touched_replicas(name, key) | self.faults.lost_logs | self.faults.emptied
-        if value == expected or len(damaged) >= (1 if name == "one" else 2):
+        damaged = self._touched_replicas(name, key) | self.faults.lost_logs
+        acknowledged, use = 1 if name == "one" else 2, self.world.exemptions.use
+        if value == expected or use(Exemption.LOST_REPLICAS.when(len(damaged) >= acknowledged)):
             return
         aside = SPACE_ASIDE + self._row_key(name, key)
-        if expected is None or not any(one.stored(aside) for one in self.world.running):
+        if expected is not None and any(one.stored(aside) for one in self.world.running):
+            return
+        was_emptied = len(damaged | self.faults.emptied) >= acknowledged
+        if not use(Exemption.REFILL_FROM_EMPTY_NODE.when(was_emptied)):
             self.fail(f"lost: {name} {key} is {value!r} instead of {expected!r}")
 
     def _available_in_status(self):

@@ -6,6 +6,7 @@ import sys
 import time
 from functools import partial
 
+from kvorum.simulator.exemptions import describe_uses
 from kvorum.simulator.plans.plan_file import write_plan
 from kvorum.simulator.plans.shrink import Shrinker
 from kvorum.simulator.run import Totals, run_seeds
@@ -27,7 +28,7 @@ def run_one(plan, shrink, trace):
         show(write_plan(plan, []))
     if shrink or trace:
         result = run_program(plan, keep_trace=trace)
-    show("\n".join([result.text, result.plan, *result.failures]))
+    show("\n".join([result.text, result.plan, *describe_uses(result.exemptions), *result.failures]))
     return bool(result.failures)
 
 
@@ -41,11 +42,13 @@ def run_many(run, seeds, processes, failures_max):
             show(f"{totals.seeds} seeds, {len(totals.failed)} failed")
         if len(totals.failed) == failures_max:
             break
+    for line in describe_uses(totals.exemptions):
+        show(line)
     show(
         f"{len(totals.failed)} of {totals.seeds} seeds from {seeds[0]} have failed: "
         f"{totals.operations} steps ({totals.counts[UNJUDGED]} not judged), "
         f"{totals.fault_count} faults, {totals.exemptions.total()} "
-        f"excused errors, {totals.virtual_hours:.2f} virtual hours in "
+        f"uses of exemptions, {totals.virtual_hours:.2f} virtual hours in "
         f"{time.monotonic() - started_at:.0f} s"
     )
     return bool(totals.failed)

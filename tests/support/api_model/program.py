@@ -9,6 +9,7 @@ from functools import partial
 from random import Random
 
 import kvorum
+from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.caller import Caller, LiveTable
 from tests.support.api_model.calls import NATIVE
 from tests.support.api_model.calls.all_steps import STEPS
@@ -82,7 +83,8 @@ class Program(ABC):
     def note(self, text): ...
 
     @abstractmethod
-    def excuse_failed_request(self): ...
+    def excuse(self, exemption):
+        """Count a use of an exemption, or of None. Return whether it excuses a violation."""
 
     def random_for(self, name):
         return Random(f"{self.plan.seed}/{name}")
@@ -170,11 +172,14 @@ class Program(ABC):
             return True
         if self.is_healthy_since(began):
             return False
-        # A fault can keep the news of a table, or of its replacement, from some nodes and clients.
+        if not isinstance(error, kvorum.UnknownTable):
+            return self.excuse(Exemption.FAILED_REQUEST.when(isinstance(error, UNAVAILABLE)))
+        # A fault can keep the news of a table from some nodes and clients.
         is_new = table.creation is None or table.creation.visible_at > began
-        is_new |= table.has_reused_a_name
-        is_unknown_yet = isinstance(error, kvorum.UnknownTable) and is_new
-        return (is_unknown_yet or isinstance(error, UNAVAILABLE)) and self.excuse_failed_request()
+        return self.excuse(
+            Exemption.FAILED_REQUEST.when(is_new)
+            or Exemption.UNKNOWN_RECREATED_TABLE.when(table.has_reused_a_name)
+        )
 
     def finish(self):
         """Read everything on the healthy cluster, and let all consumers catch up."""

@@ -61,7 +61,7 @@ class RealProgram(Program):
     def note(self, text):
         self.notes.append(text)
 
-    def excuse_failed_request(self):
+    def excuse(self, exemption):
         return False
 
 

@@ -16,7 +16,6 @@ from kvorum.cli.importer import writer
 from kvorum.cli.undo import command as undo_command
 from kvorum.client.locks import renewal
 from kvorum.errors import OutcomeUnknown, Overloaded, UnknownTable
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import LONGEST_FAULT_US
 from kvorum.simulator.run import STARTUP_US, Result
@@ -124,8 +123,8 @@ class SimulatedProgram(Program):
         if trace.keep:
             trace.remark(self.now(), f"program: {text}")
 
-    def excuse_failed_request(self):
-        return self.world.exemptions.use(Exemption.FAILED_REQUEST)
+    def excuse(self, exemption):
+        return self.world.exemptions.use(exemption)
 
     def _on_exception(self):
         if not self.world.failures:

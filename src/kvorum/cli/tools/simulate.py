@@ -380,12 +380,12 @@ def _show_one(result: Result, trace: bool) -> None:
 
 def _show_exemptions(stats: RunStats) -> None:
     rows = [
-        [one.label, str(stats.exemptions[one.label]), one.link]
+        [one.label, str(stats.exemptions[one.label]), one.link, one.kind]
         for one in Exemption
         if stats.exemptions[one.label]
     ]
     if rows:
-        out.table(["exemption", ">uses", "manual"], rows)
+        out.table(["exemption", ">uses", "manual", "kind"], rows)
     out.line(
         f"{stats.fully_checked_keys} of {stats.keys} keys ({stats.fully_checked_share:.1%}) were "
         "fully checked, without an exemption"
@@ -400,6 +400,7 @@ def _figures(stats: RunStats) -> dict[str, Any]:
         "fault_points": stats.points,
         "counters": stats.counters,
         "exemptions": {one.label: stats.exemptions[one.label] for one in Exemption},
+        "exemption_kinds": {one.label: one.kind for one in Exemption},
         "keys": stats.keys,
         "fully_checked_keys": stats.fully_checked_keys,
         "fully_checked_share": stats.fully_checked_share,

@@ -726,7 +726,7 @@ class InvariantChecker:
             if (
                 copy.alive
                 and copy.version not in covered
-                and not self._was_lost_after_a_move(copy)
+                and not self._world.exemptions.use(self._loss_after_a_move(copy), write.name)
                 and not self._world.exemptions.use(
                     Exemption.MEMORY_ENGINE.when(self.was_lost_with_memory(copy)), write.name
                 )
@@ -738,16 +738,19 @@ class InvariantChecker:
                 return False
         return self._world.exemptions.use(write.loss.when(not covered), write.name)
 
-    def _was_lost_after_a_move(self, copy: AcknowledgedCopy) -> bool:
-        """Return whether an owner has handed a write over, and all new owners have then lost it."""
+    def _loss_after_a_move(self, copy: AcknowledgedCopy) -> Exemption | None:
+        """Excuse a write that an owner has handed over, and that all new owners have then lost."""
         world, key = self._world, copy.version.write.key
         partition, member = world.ring.partition_of_engine_key(key), copy.machine.member
         owners, topologies = world.ring.owners(partition), world.topologies_seen.values()
-        return (
+        is_lost = (
             member not in owners
             and any(member in one.partitions[partition].owners for one in topologies)
             and all(world.all_machines[owner].damage_to(key, copy.taken_at) for owner in owners)
         )
+        if is_lost and world.servers.was_crowded_by_a_move(partition):
+            return Exemption.JOIN_BEFORE_SPREAD
+        return Exemption.LOST_REPLICAS.when(is_lost)
 
     def was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:
         """Return whether a write was lost because its partition moved to in-memory owners.

@@ -9,7 +9,7 @@ The expectations follow from the plan, the injected faults and the responses to 
 cluster whose replicas an older release has placed is excused, as far as its owners are too close.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 from kvorum.client.results import Stored
@@ -17,6 +17,7 @@ from kvorum.features.rebalancing.transitions import VOTERS
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.key_history import Write
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.node_world import NodeWorld
 
 
@@ -53,16 +54,18 @@ class MachineChecker:
             {self._world.server_of(one.name) for one in topology.members if one.id in members}
         )
 
-    def _promised(self, key: bytes = b"") -> int:
-        """Return the number of machines that a key's owners have spanned at all times."""
-        world = self._world
-        topologies = world.topologies_seen.values()
-        if not world.plan.placed_by_node:
-            return min(world.plan.n, *map(self._available, topologies))
-        partition = world.ring.partition_of_engine_key(key)
+    def _promised(self) -> int:
+        """Return the number of machines that the owners of every partition must always span."""
+        return min(self._world.plan.n, *map(self._available, self._world.topologies_seen.values()))
+
+    def _spanned_at_first(self, partition: int) -> int:
+        first = min(self._world.topologies_seen.values(), key=lambda topology: topology.epoch)
+        return self._spanned(first, first.partitions[partition].owners)
+
+    def _spanned_at_all_times(self, partition: int) -> int:
         return min(
             self._spanned(topology, owners)
-            for topology in topologies
+            for topology in self._world.topologies_seen.values()
             for owners in (
                 topology.partitions[partition].owners,
                 topology.partitions[partition].others,
@@ -70,22 +73,48 @@ class MachineChecker:
             if owners
         )
 
+    def was_crowded_by_a_move(self, partition: int) -> bool:
+        """Return whether a move has needlessly put an older placement on even fewer machines."""
+        return self._world.plan.placed_by_node and self._spanned_at_all_times(partition) < min(
+            self._spanned_at_first(partition), self._promised()
+        )
+
+    def _judge(self, write: Write, is_violated: Callable[[int], bool], text: str) -> None:
+        """Check a rule that depends on the number of machines which a key's owners span."""
+        world, promised = self._world, self._promised()
+        if not world.plan.placed_by_node:
+            if is_violated(promised):
+                world.fail(text)
+            return
+        partition = world.ring.partition_of_engine_key(write.key)
+        if is_violated(self._spanned_at_all_times(partition)):
+            world.fail(text)
+        elif is_violated(min(promised, self._spanned_at_first(partition))):
+            world.exemptions.use(Exemption.JOIN_BEFORE_SPREAD, write.name)
+        elif is_violated(promised):
+            world.exemptions.use(Exemption.OLDER_PLACEMENT, write.name)
+
     def check_put(self, write: Write, stored: Stored) -> None:
         if not self._world.plan.servers:
             return
-        needed = min(write.w, self._promised(write.key))
-        disks = min(write.disks_of(write.w), needed)
-        on_disk = [ack.member for ack in stored.acks if ack.level == "disk"]
-        if self.count(ack.member for ack in stored.acks) < needed or self.count(on_disk) < disks:
-            self._world.fail(
-                f"one machine: {write.text} required {needed} machines and the disks of {disks}, "
-                f"but was acknowledged with {stored.acks}"
-            )
+        machines = self.count(ack.member for ack in stored.acks)
+        disks = self.count(ack.member for ack in stored.acks if ack.level == "disk")
+
+        def has_too_few(spanned: int) -> bool:
+            needed = min(write.w, spanned)
+            return machines < needed or disks < min(write.disks_of(write.w), needed)
+
+        self._judge(
+            write,
+            has_too_few,
+            f"one machine: {write.text} was acknowledged by only {machines} machines and the disks "
+            f"of {disks}: {stored.acks}",
+        )
 
     def check_missing_write(self, write: Write) -> None:
         """Judge an acknowledged write that no owner has in the end."""
         world = self._world
-        if not world.plan.servers or min(write.w, self._promised(write.key)) < 2:
+        if not world.plan.servers or write.w < 2:
             return
         nodes = world.all_machines.values()
         # Without a second sync, a power failure on another machine may take the second replica.
@@ -97,13 +126,21 @@ class MachineChecker:
             or (not is_synced_twice and node.power_lost_at >= write.sent_at)
         ]
         if write.durability != Durability.NONE and self.count(failed) <= 1:
-            world.fail(f"machine lost: {write.text} is missing after the loss of one machine")
+            text = f"machine lost: {write.text} is missing after the loss of one machine"
+            self._judge(write, lambda spanned: spanned >= 2, text)
 
     def on_topology(self, topology: Topology) -> None:
         """Check that no failure or move ever puts two owners on one machine."""
-        if self._world.plan.servers and not self._world.plan.placed_by_node:
-            for text in self._crowded(topology, self._promised()):
-                self._world.fail(f"crowded: {text} in epoch {topology.epoch}")
+        world = self._world
+        if not world.plan.servers:
+            return
+        for partition, text in self._crowded(topology, self._promised()):
+            if not world.plan.placed_by_node:
+                world.fail(f"crowded: {text} in epoch {topology.epoch}")
+            elif self.was_crowded_by_a_move(partition):
+                world.exemptions.use(Exemption.JOIN_BEFORE_SPREAD)
+            else:
+                world.exemptions.use(Exemption.OLDER_PLACEMENT)
 
     def unspread(self) -> Iterator[str]:
         """Describe what a healthy cluster must still move apart."""
@@ -113,12 +150,13 @@ class MachineChecker:
             return
         machines = self._available(topology)
         if self._must_be_spread:
-            yield from self._crowded(topology, machines)
+            yield from (text for _, text in self._crowded(topology, machines))
         if topology.voters and self._spanned(topology, topology.voters) < min(VOTERS, machines):
             yield f"the voters {topology.voters} share a machine"
 
-    def _crowded(self, topology: Topology, machines: int) -> Iterator[str]:
+    def _crowded(self, topology: Topology, machines: int) -> Iterator[tuple[int, str]]:
+        """Yield the number and a description of each partition that spans too few machines."""
         for number, entry in enumerate(topology.partitions):
             for owners in (entry.owners, entry.next_owners):
                 if self._spanned(topology, owners) < min(len(owners), machines):
-                    yield f"the owners {owners} of partition {number} share a machine"
+                    yield number, f"the owners {owners} of partition {number} share a machine"
