@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from kvorum.model.cluster.topology import Member, Topology, make_topology
 from tests.support.members import ENTROPY
 
@@ -20,3 +22,9 @@ def machines_topology(machines: int, cores: int, zones: Sequence[str] = ()) -> T
         for core in range(cores)
     )
     return make_topology(members, 3, 16, ENTROPY)
+
+
+def grown_from_single_nodes(topology: Topology) -> Topology:
+    """Return the topology with the names m1, m1-2 and so on."""
+    members = tuple(replace(one, name=one.name.removesuffix("-1")) for one in topology.members)
+    return replace(topology, members=members)

@@ -57,7 +57,8 @@ function nodeAction({ noun, name, member }, nodesFlag) {
     return { title, explanation: node.faults.join("; "), commands };
   }
   const host = member.address.replace(/:\d+$/, "");
-  if (noun === "Node" && member.machine !== name && !node.command?.includes(`--name ${name} `)) {
+  const hasOwnService = member.machine !== name && node.command?.includes(`--name ${name} `);
+  if (noun === "Node" && sharesMachine(member) && !hasOwnService) {
     // Its parent process restarts it, so the node either hangs or cannot start.
     const explanation = `${withPeriod(node.problems.join("; "))} Look for ${name} in the log of its service on ${host}.`;
     return { title, explanation, commands: [["Show the details:", `kvorum status${nodesFlag}`]] };
@@ -65,9 +66,12 @@ function nodeAction({ noun, name, member }, nodesFlag) {
   const restart = node.command
     ? [`Restart it on ${host}:`, node.command]
     : [`Restart it on ${host}, with its data directory and options:`, `kvorum serve --name ${name} --data DIR`];
+  // The command refuses a name that belongs to both a machine and one of its nodes.
+  const isNodeName = text => state.topology.members.some(other => other.name === text);
+  const target = noun === "Node" ? name : [name, host.replace(/^\[|\]$/g, ""), `'${host}:*'`].find(text => !isNodeName(text));
   const remove = [
     `If it cannot be restarted, force-remove it. Data stored only on ${name} will be lost:`,
-    `kvorum remove ${name} --lost${nodesFlag}`,
+    `kvorum remove ${target} --lost${nodesFlag}`,
   ];
   return { title, explanation: node.problems.join("; "), commands: [restart, remove] };
 }

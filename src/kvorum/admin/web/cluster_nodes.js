@@ -45,7 +45,7 @@ function groupByLocation(members) {
   const groups = new Map();
   for (const member of members) {
     const zone = member.zone ? `zone ${member.zone}` : "no zone";
-    const isShared = member.machine !== member.name;
+    const isShared = sharesMachine(member);
     const parts = [
       hasRegions() && `region ${member.region}`,
       hasZones && !(isShared && member.zone === member.machine) && zone,
@@ -184,7 +184,7 @@ async function renderNodes() {
 /* Lists the partitions that have unavailable replicas, grouped by the missing nodes and machines. */
 function renderPartitions() {
   const members = state.topology.members.filter(member => !statusOf(member).writable);
-  const merged = new Set(mergeMachines(members).map(item => item.name));
+  const merged = new Set(mergeMachines(members).filter(item => item.noun === "Machine").map(item => item.name));
   const unavailable = new Map(members.map(({ id, name, machine }) => [id, merged.has(machine) ? machine : name]));
   const groups = new Map();
   for (const [partition, owners] of reachablePartitions()) {

@@ -34,6 +34,11 @@ const statusOf = member => state.overview.nodes[member.name] ?? { answers: false
 const needsAttention = node => ["warn", "bad"].includes(NODE_STATES[node.state].severity);
 const hasRegions = () => state.overview.regions.length > 0;
 
+/* Whether the member's machine has other nodes. The names do not tell, because a machine that began as
+   a single node has the name of that node. */
+const sharesMachine = member =>
+  state.topology.members.some(other => other.machine === member.machine && other.id !== member.id);
+
 /* Returns the members as a list of { noun, name, member }. If all nodes of a machine are among them,
    they are one item, whose `member` is the first of these nodes. */
 function mergeMachines(members) {
@@ -42,7 +47,7 @@ function mergeMachines(members) {
   for (const { machine } of members) missing.set(machine, missing.get(machine) - 1);
   const items = new Map();
   for (const member of members) {
-    const isWhole = member.machine !== member.name && !missing.get(member.machine);
+    const isWhole = !missing.get(member.machine) && sharesMachine(member);
     const name = isWhole ? member.machine : member.name;
     if (!items.has(name)) items.set(name, { noun: isWhole ? "Machine" : "Node", name, member });
   }

@@ -23,7 +23,12 @@ from kvorum.admin.rebalance_progress import (
     seconds_to_move,
     transfers_by_member,
 )
-from kvorum.cli.cluster.member_selection import kind_of, members_named
+from kvorum.cli.cluster.member_selection import (
+    kind_of,
+    members_named,
+    members_to_remove,
+    subject_keys,
+)
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
 from kvorum.cli.cluster.removal_checks import (
@@ -106,6 +111,8 @@ def leave(
 
     Each node keeps serving requests until it has handed over all of its replicas, and then exits.
     Ctrl-C stops this command but not the removal. To cancel the removal, use --undo.
+
+    If a node has the same name as its machine, give the machine's host or the node's HOST:PORT.
     """
     names = [first, *(more or ())] if first or more else []
     if bool(names) == bool(region) or not all(names):
@@ -117,7 +124,7 @@ def leave(
             kind, members, changed = "region", _members_in(topology, region), [region]
             refuse_region_leave(topology, region, undo)
         else:
-            members = members_named(topology, names)
+            members = (members_named if undo else members_to_remove)(topology, names)
             kind = kind_of(topology, names)
             pending = refuse_leave(topology, members, target, undo, fewer_copies)
             changed = [member.name for member in pending]
@@ -134,7 +141,8 @@ def leave(
             leaving = [member.name for member in members if member.state != "lost"]
             watch_leave(client, target, kind, epoch, leaving)
         affected = [member.name for member in members]
-        out.json({kind: target, "nodes": affected, "epoch": epoch, "leaves": not undo})
+        subject = {kind: target} if region else subject_keys(topology, names)
+        out.json({**subject, "nodes": affected, "epoch": epoch, "leaves": not undo})
         for name in names or [region]:
             if undo:
                 out.line(f"{name} stays in the cluster")
@@ -289,13 +297,13 @@ def remove(
         )
     with connect_to(nodes) as client:
         topology = client.learn_topology()
-        members = members_named(topology, [name])
+        members = members_to_remove(topology, [name])
         _refuse_running_nodes(client, members, name)
         check_removal(topology, members, name, "lose", fewer_copies)
         _warn_of_too_few_nodes(client, topology, members, name)
         names = [member.name for member in members]
         epoch = max(client.change_member(node, "lose", fewer_copies=fewer_copies) for node in names)
-    out.json({kind_of(topology, [name]): name, "nodes": names, "epoch": epoch})
+    out.json({**subject_keys(topology, [name]), "nodes": names, "epoch": epoch})
     out.line(f"{name} was declared lost; the remaining nodes are re-creating its replicas")
 
 
@@ -481,7 +489,7 @@ def topology(
             return
         if action == "recover":
             typed = [name for name in without.split(",") if name]
-            lost = [member.name for member in members_named(client.learn_topology(), typed)]
+            lost = [member.name for member in members_to_remove(client.learn_topology(), typed)]
             require_consent(
                 "Some voters (the nodes that agree on membership changes) may be unreachable. "
                 "Topology changes that only the unreachable voters know about will be lost. "

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from kvorum.cli.cluster.member_selection import kind_of, members_named
+from kvorum.cli.cluster.member_selection import kind_of, members_named, subject_keys
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,
@@ -39,7 +39,7 @@ def set_node(
         names = [member.name for member in members_named(topology, [name])]
         epoch = max(client.change_member(node, "set", zone=zone, weight=weight) for node in names)
     kind = kind_of(topology, [name])
-    out.json({kind: name, "nodes": names, "epoch": epoch})
+    out.json({**subject_keys(topology, [name]), "nodes": names, "epoch": epoch})
     out.line(
         f"ok: changed {kind} {name}. If replicas must move, `kvorum status` shows the progress."
     )

@@ -86,7 +86,7 @@ def _unreachable_line(machine: Machine, errors: dict[str, KvorumError], statuses
     commands, label = commands_of(statuses), machine.name
     if len(errors) < len(machine.members):
         label = ", ".join(errors)
-        if f"--name {first} " not in commands.get(first, ""):
+        if first == machine.name or f"--name {first} " not in commands.get(first, ""):
             # The machine's parent process restarts such a node, so it hangs or cannot start.
             return f"{label}: {text}; see the log of the service on {machine.host}"
     elif len(errors) > 1:

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.member import Member
+from kvorum.model.cluster.node_names import number_of
 
 # ``kvorum serve --name m1 --cores 2`` names its nodes m1-1 and m1-2.
 _NUMBERED_NAME: Final = re.compile(r"(.+)-[0-9]+")
@@ -24,8 +25,9 @@ _NUMBERED_NAME: Final = re.compile(r"(.+)-[0-9]+")
 class Machine(NamedTuple):
     """The nodes that share a host."""
 
-    # The name for users: "m1" if the nodes are m1-1, m1-2 and so on, the node's name if there is
-    # only one node, and otherwise the host. It is never the name of a node on another machine.
+    # The name for users: "m1" if the nodes are m1-1, m1-2 and so on, or m1, m1-2 and so on, the
+    # node's name if there is only one node, and otherwise the host. It is never the name of a node
+    # on another machine.
     name: str
     host: str
     members: tuple[Member, ...]  # Ordered by id. Includes members that are leaving or lost.
@@ -52,8 +54,9 @@ def machines_of(members: Iterable[Member]) -> list[Machine]:
     machines = []
     for key, group in groups.items():
         first = group[0]
-        if len(group) == 1:
-            name = first.name
+        shortest = min((member.name for member in group), key=len)
+        if all(number_of(member.name, shortest) for member in group):
+            name = shortest
         else:
             # No node's name contains a colon.
             name = stems.get(key) or (f"{key}:*" if key in names else key)
@@ -70,21 +73,42 @@ def machine_named(members: Sequence[Member], name: str) -> Machine | None:
     """Return the machine that a user means by ``name``, or None.
 
     Besides ``Machine.name``, this accepts the machine's host, and "m1" for a machine whose only
-    node is m1-1. The name of a node never selects a machine that has other nodes.
+    node is m1-1. The name of a node selects a machine with other nodes only if the machine began as
+    that node (``machine_begun_as``).
     """
     machines = machines_of(members)
     for machine in machines:
         if machine.name == name:
             return machine
     if any(member.name == name for member in members):
-        return None
+        return machine_begun_as(members, name)
     stems = _unambiguous_stems(_grouped(members))
     for machine in machines:
         key = machine_key(machine.members[0])
-        is_host = not is_loopback(machine.host) and key == _normalized(name)
+        is_host = not is_loopback(machine.host) and key == _normalized(name.removesuffix(":*"))
         if is_host or stems.get(key) == name:
             return machine
     return None
+
+
+def machine_begun_as(members: Sequence[Member], name: str) -> Machine | None:
+    """Return the machine that began as the single node ``name`` and has more nodes now, or None.
+
+    ``kvorum serve --name a --cores 2`` keeps the node a and adds a-2. The name "a" then belongs
+    both to a node and to the service that runs both nodes.
+    """
+    for machine in machines_of(members):
+        names = [member.name for member in machine.members]
+        if name in names and any(number_of(other, name) > 1 for other in names):
+            return machine
+    return None
+
+
+def unambiguous_name(members: Sequence[Member], machine: Machine) -> str:
+    """Return a name for a machine of several nodes that cannot be taken for a node."""
+    names = [member.name for member in members]
+    key = machine_key(machine.members[0])
+    return next(name for name in (machine.name, key, f"{key}:*") if name not in names)
 
 
 def failure_domains(members: Iterable[Member]) -> dict[int, int]:

@@ -16,10 +16,11 @@ from kvorum.errors import NoNodeReachable
 from kvorum.model.cluster.topology import Topology, decode_topology
 from tests.support.command_line import kvorum
 from tests.support.disk_statuses import statuses_with
-from tests.support.machine_topologies import machines_topology
+from tests.support.machine_topologies import grown_from_single_nodes, machines_topology
 from tests.support.mentions import assert_mentions
 
 THREE, FOUR = machines_topology(3, 2), machines_topology(4, 2)
+GROWN = grown_from_single_nodes(FOUR)
 
 
 @pytest.fixture
@@ -125,3 +126,32 @@ def test_other_membership_commands_accept_a_machine(client: Any) -> None:
     plan = kvorum("plan", "--leave", "m1", "--join", "m5=10.0.0.5:7401,cores=2,zone=m5", "--json")
     shares = [share["name"] for share in json.loads(plan.out)["then"]["shares"]]
     assert shares == [f"m{machine}-{core}" for machine in (2, 3, 4, 5) for core in (1, 2)]
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["leave m4", "leave m3-2 m4", "remove m4 --lost", "topology recover --without m4 --yes"],
+)
+def test_removal_refuses_a_name_of_both_a_node_and_its_machine(client: Any, command: str) -> None:
+    serve(client, GROWN, "m4", "m4-2")
+    result = kvorum(*command.split())
+    assert (result.code, changes(client), client.recover_topology.called) == (1, [], False)
+    assert_mentions(result.err, "m4-2", "10.0.0.4", "10.0.0.4:7401")
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("leave 10.0.0.4 --no-wait", ["m4", "m4-2"]),
+        ("leave m4 m4-2 --no-wait", ["m4", "m4-2"]),
+        ("leave 10.0.0.4:7401 --no-wait", ["m4"]),
+        ("leave m4-2 --no-wait", ["m4-2"]),
+        ("set-node m4 --zone south", ["m4", "m4-2"]),
+        ("set-node 10.0.0.4:7401 --weight 2", ["m4"]),
+    ],
+)
+def test_grown_machine_and_its_first_node_can_each_be_named(client, command, expected) -> None:
+    serve(client, GROWN)
+    document = json.loads(kvorum(*command.split(), "--json").out)
+    assert document["nodes"] == [name for name, _ in changes(client)] == expected
+    assert ("node" in document) == ("10.0.0.4 " not in command)

@@ -4,9 +4,11 @@ import pytest
 
 from kvorum.model.cluster.machines import (
     failure_domains,
+    machine_begun_as,
     machine_named,
     machines_by_member,
     machines_of,
+    unambiguous_name,
 )
 from kvorum.model.cluster.topology import Member
 
@@ -51,7 +53,7 @@ def test_each_pod_is_a_machine_and_their_stem_names_none():
         (("n-1@h1", "n-2@h1", "n-3@h2", "n-4@h2"), {"h1": [1, 2], "h2": [3, 4]}),
         (("m-1@h1", "m-2@h1", "m@h2"), {"h1": [1, 2], "m": [3]}),
         (("m-1@m", "m-2@m", "c@h2"), {"m": [1, 2], "c": [3]}),
-        (("m@m", "m-2@m", "c@h2"), {"m:*": [1, 2], "c": [3]}),
+        (("m@m", "b@m", "c@h2"), {"m:*": [1, 2], "c": [3]}),
     ],
 )
 def test_machine_without_an_unambiguous_stem_is_named_after_its_host(nodes, expected):
@@ -63,6 +65,15 @@ def test_machine_is_found_by_name_or_host_but_not_by_one_of_its_nodes():
     first, second = machines_of(members)
     found = [machine_named(members, name) for name in ("m1", "H1", "m2", "m2-1", "m1-1", "m3")]
     assert found == [first, first, second, second, None, None]
+
+
+@pytest.mark.parametrize(("host", "expected"), [("h1", "h1"), ("a", "a:*")])
+def test_machine_that_began_as_one_node_keeps_its_name_and_has_another(host, expected):
+    members = members_of(f"a@{host}", "b@h2", f"a-2@{host}", "b-2@h3")
+    grown = machines_of(members)[0]
+    assert (grown.name, unambiguous_name(members, grown)) == ("a", expected)
+    assert machine_named(members, "a") == machine_named(members, expected) == grown
+    assert [machine_begun_as(members, name) for name in ("a", "a-2", "b")] == [grown, None, None]
 
 
 def test_nodes_of_a_region_on_a_single_machine_count_separately():
