@@ -23,9 +23,9 @@ from benchmarks.harness.options import IsCompiled, Results, Seconds
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.latency.clients import FAILED, VALUE
 from benchmarks.latency.overload import goodput, raise_load
-from benchmarks.maintenance.upkeep import LOST, NEW, back_up, has_joined
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.client.net.addresses import Address
+from kvorum.model.cluster.topology import DEFAULT_N, Topology
 from kvorum.model.quorum import Durability
 from scripts import compiled
 
@@ -37,6 +37,8 @@ PHASES: Final = (
 )  # fmt: skip
 PHASE_SECONDS_MAX: Final = 600
 BURST_PUTS: Final = 50_000
+LOST: Final = "c"  # The node that fails.
+NEW: Final = "d"  # The node that joins.
 
 
 class Plan(NamedTuple):
@@ -64,6 +66,14 @@ def client_program(*arguments: object) -> Iterator[list[Any]]:
         result.append(json.loads(process.communicate()[0]))
 
 
+def has_joined(topology: Topology) -> bool:
+    """Return whether the new node owns its share of the partitions and all moves have finished."""
+    new = next((member.id for member in topology.members if member.name == NEW), 0)
+    owned = [entry for entry in topology.partitions if new in entry.owners]
+    share = len(topology.partitions) * DEFAULT_N // len(topology.members)
+    return len(owned) >= share and not any(entry.others for entry in topology.partitions)
+
+
 class Phases:
     """Each public method is a phase, and may return a remark for its row."""
 
@@ -77,7 +87,8 @@ class Phases:
         sleep(self._plan.seconds)
 
     def backup(self) -> None:
-        back_up(self._cluster, self._folder / "backup")
+        command = [sys.executable, "-m", "kvorum", "backup", str(self._folder / "backup")]
+        subprocess.run([*command, "--nodes", self._nodes], check=True, stdout=subprocess.DEVNULL)
 
     def export(self) -> None:
         command = [sys.executable, "-m", "kvorum", "export", "--table", "bulk", "--nodes"]

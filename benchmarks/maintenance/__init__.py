@@ -1,1 +1,1 @@
-"""Benchmarks of background and bulk work, such as anti-entropy, backups and imports."""
+"""Benchmarks of background and bulk work, such as backups and the drop of a table."""

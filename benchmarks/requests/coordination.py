@@ -1,20 +1,17 @@
-"""Microbenchmark cases that send puts and gets through complete nodes, without sockets.
+"""The cases of ``instructions.py`` that send puts and gets through nodes without sockets.
 
 Three in-memory nodes run in one process, with their links connected directly. They handle 64
-requests per loop iteration, as they would with many client connections. The macro benchmark
-measures the same work plus system calls and event loops. The time for a put includes building its
-request frame, which accounts for about 5%.
+requests per loop iteration, as they would with many client connections. Each case prepares the
+nodes, and returns a function that runs a given number of iterations.
 """
 
 import os
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import count, islice
 from random import Random
 from typing import Any
 
-from benchmarks.harness.micro_case import Repeat, case
-from benchmarks.harness.micro_cases import BATCH, VALUE
 from kvorum.config import NodeConfig
 from kvorum.counters import Counters
 from kvorum.features.registry import FEATURES
@@ -43,6 +40,10 @@ from kvorum.wire.framing import GET_OK, PUT_OK
 from kvorum.wire.messages import Message
 from kvorum.wire.put_deadlines import CODE_MAX
 
+Repeat = Callable[[int], None]
+
+BATCH = 64  # roughly the operations per peer and loop iteration with 256 connections
+VALUE = b"k000000000000042" + b"v" * 84
 KEYS = [b"k%015d" % index for index in range(BATCH)]
 ATOMIC_TABLE = TableSettings("seats", b"seats\0\0\0", 1, 1, Resolution.ATOMIC)
 WALL = 1_700_000_000_000_000
@@ -247,19 +248,17 @@ def _node(ring: Ring, me: int) -> Node:
     return Node(_StubEnvironment(others), store, ring, NodeConfig(), me, FEATURES)
 
 
-@case("protocol", "put through three nodes", BATCH)
-def puts() -> Iterator[Repeat]:
+def puts() -> Repeat:
     cluster = _ThreeNodes()
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
             cluster.put_all(cluster.coordinator)
 
-    yield repeat
+    return repeat
 
 
-@case("protocol", "put of a new key with a time to live", BATCH)
-def expiring_puts() -> Iterator[Repeat]:
+def expiring_puts() -> Repeat:
     cluster = _ThreeNodes(ttl_us=3_600_000_000)
 
     def repeat(calls: int) -> None:
@@ -268,22 +267,20 @@ def expiring_puts() -> Iterator[Repeat]:
             cluster.client.contexts = [b""] * BATCH
             cluster.put_all(cluster.coordinator)
 
-    yield repeat
+    return repeat
 
 
-@case("protocol", "put into an atomic table", BATCH)
-def atomic_puts() -> Iterator[Repeat]:
+def atomic_puts() -> Repeat:
     cluster = _ThreeNodes(ATOMIC_TABLE.id)
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
             cluster.put_all(cluster.coordinator)
 
-    yield repeat
+    return repeat
 
 
-@case("protocol", "get through two nodes", BATCH)
-def gets() -> Iterator[Repeat]:
+def gets() -> Repeat:
     cluster = _ThreeNodes()
     payloads = [
         get_frame(index, 0, DEFAULT_TABLE_ID, key, b"", 0, DEFAULT)[4:]
@@ -294,4 +291,4 @@ def gets() -> Iterator[Repeat]:
         for _ in range(calls):
             cluster.get_all(cluster.coordinator, payloads)
 
-    yield repeat
+    return repeat

@@ -33,11 +33,11 @@ from benchmarks.harness.c_programs import FLAGS
 from benchmarks.harness.clusters import HELLO, kvorum_cluster
 from benchmarks.harness.installations import copy_package
 from benchmarks.harness.load import Load, Step
-from benchmarks.harness.micro_cases import BATCH, VALUE
 from benchmarks.harness.options import BASELINE, Build, Records, Results, require_some
 from benchmarks.harness.progress import reporting
 from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.requests import flushed_nodes
+from benchmarks.requests.coordination import BATCH, VALUE
 from kvorum.compiler.modules import compiled_modules
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -63,8 +63,8 @@ PROGRAM: Final = """
 import gc, sys
 from benchmarks.requests import coordination
 gc.disable()  # Collections would happen at different points in each run.
-with getattr(coordination, sys.argv[1]).prepare() as repeat:
-    repeat(int(sys.argv[2]))
+repeat = getattr(coordination, sys.argv[1])()
+repeat(int(sys.argv[2]))
 """
 
 

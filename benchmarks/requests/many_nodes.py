@@ -25,12 +25,12 @@ import typer
 from rich.console import Console
 
 import kvorum
+from benchmarks.harness.atomic_table import first_owners
 from benchmarks.harness.clusters import NODES, Cluster
 from benchmarks.harness.installations import running_build
 from benchmarks.harness.load import TABLE_DURABILITY, Load, LoadFailed, Step
 from benchmarks.harness.options import Build, IsCompiled, Results, Rounds, require_some
 from benchmarks.harness.results import RESULTS, append, show
-from benchmarks.requests.atomic import first_owners
 from benchmarks.requests.dynamodb_client import Servers
 from benchmarks.requests.dynamodb_throughput import SCRIPT, TABLE
 from benchmarks.requests.macro import settle

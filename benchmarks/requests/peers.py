@@ -31,6 +31,7 @@ import psutil
 import typer
 from rich.console import Console
 
+from benchmarks.harness.atomic_table import create_atomic_table, first_owners
 from benchmarks.harness.bar_chart import bars
 from benchmarks.harness.c_programs import program
 from benchmarks.harness.clusters import (
@@ -44,7 +45,6 @@ from benchmarks.harness.load import TABLE_DURABILITY, Load, LoadFailed, Step
 from benchmarks.harness.options import Keys, Results, Rounds, Seconds
 from benchmarks.harness.other_stores import STORES, NotInstalled
 from benchmarks.harness.results import RESULTS, append
-from benchmarks.requests.atomic import create_atomic_table, first_owners
 from benchmarks.requests.macro import settle
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID

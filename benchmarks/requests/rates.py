@@ -22,6 +22,7 @@ import typer
 from rich.console import Console
 
 from benchmarks.everyday.servers import SMALL_FLUSH_BYTES
+from benchmarks.harness.atomic_table import create_atomic_table, first_owners
 from benchmarks.harness.clusters import NODES, Cluster, ClusterFailed, kvorum_cluster
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
 from benchmarks.harness.options import (
@@ -36,7 +37,6 @@ from benchmarks.harness.options import (
 from benchmarks.harness.other_stores import NotInstalled
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests import dynamodb_workloads, peers
-from benchmarks.requests.atomic import create_atomic_table, first_owners
 from benchmarks.requests.dynamodb_client import Servers
 from benchmarks.requests.macro import settle
 from kvorum.client.sync_client import Client

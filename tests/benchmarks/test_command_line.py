@@ -1,5 +1,6 @@
 """The help lists every benchmark, and each name starts the command of its module."""
 
+import re
 import subprocess
 import sys
 
@@ -22,6 +23,13 @@ def test_help_lists_every_module_that_declares_a_command():
     assert all(f" {name} {summary_of(module)}" in listed for name, module in MODULES.items())
 
 
+@pytest.mark.pure  # CI runs only the pure tests of this folder.
+def test_readme_names_the_command_of_every_benchmark():
+    readme = (ROOT / "benchmarks" / "README.md").read_text()
+    named = set(re.findall(r"python -m benchmarks ([a-z][a-z-]*)", readme))
+    assert named == set(MODULES), "a benchmark needs a published figure or a stated use"
+
+
 def test_help_imports_no_benchmark():
     command = [sys.executable, "-X", "importtime", "-m", "benchmarks", "--help"]
     shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
@@ -29,7 +37,7 @@ def test_help_imports_no_benchmark():
     assert " benchmarks." not in shown.stderr
 
 
-@pytest.mark.pure  # The microbenchmarks subclass compiled classes.
+@pytest.mark.pure  # CI runs only the pure tests of this folder.
 @pytest.mark.parametrize("name", [*MODULES, *ALIASES])
 def test_name_or_alias_selects_its_benchmark(name: str):
     shown = CliRunner().invoke(app_of(name), ["--help"])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from benchmarks.large import comparison, scrape, space, stores
+from benchmarks.large import comparison, space, stores
 from benchmarks.large.comparison import FIGURES, KVORUM, REDIS, target_rows
 from benchmarks.large.kvorum_steps import LOAD_CPU, MEMORY
 from benchmarks.large.plan import Plan, Step, WrongCount, check_export
@@ -84,8 +84,3 @@ def test_space_benchmark_counts_at_least_the_log(tmp_path: Path):
     (row,) = space.run(plan, Console(quiet=True), tmp_path)
     assert row["written"] > 1
     assert row["disk"] > 1
-
-
-def test_scrape_benchmark_times_gets_during_the_scrape(tmp_path: Path):
-    row = scrape.run(3, False, Console(quiet=True), tmp_path)
-    assert 0 < row["slowest_get_ms"] <= row["scrape_ms"]

@@ -2,8 +2,7 @@
 
 During a network partition between the regions, both write and delete the same keys, and one node in
 each is killed. Afterwards the owners in both regions must converge quickly: they must have every
-acknowledged write and no deleted value. ``python -m benchmarks regions`` runs the same scenario for
-longer and measures it.
+acknowledged write and no deleted value.
 """
 
 import time
