@@ -35,7 +35,6 @@ from kvorum.wire.messages import ROLE_CLIENT, Hello, StoreStart, Welcome
 
 NODES: Final = 3
 NAMES: Final = ascii_lowercase  # one letter per node
-NODES_MAX: Final = len(NAMES)
 START_TIMEOUT_SECONDS: Final = 30.0
 STOP_TIMEOUT_SECONDS: Final = 20.0
 HELLO: Final = encode(Hello(version_min=1, version_max=1, role=ROLE_CLIENT, software="benchmark"))

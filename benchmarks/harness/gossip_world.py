@@ -68,7 +68,6 @@ class GossipNode(Environment):
         self.large_links = {}
         self.on_demand = {}
         self.bytes_sent = 0
-        self.messages_sent = 0
         self.running = True
         self.unconnected: dict[int, None] = {}  # members whose connections have closed
         self.timers = Timers(self)
@@ -113,7 +112,6 @@ class GossipNode(Environment):
 
     def _dispatch(self, target: int, message: Message) -> None:
         self.bytes_sent += len(encode(message))
-        self.messages_sent += 1
         self.world.carry(self.me, target, message)
 
     def receive(self, sender: int, message: Message) -> None:

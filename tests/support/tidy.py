@@ -292,9 +292,3 @@ def _imports(tree: ast.Module) -> Iterator[str]:
 
 def _calls(tree: ast.Module) -> Iterator[ast.Call]:
     return (node for node in _nodes(tree) if isinstance(node, ast.Call))
-
-
-def _name_of(function: ast.expr) -> str:
-    if isinstance(function, ast.Attribute):
-        return function.attr
-    return function.id if isinstance(function, ast.Name) else ""

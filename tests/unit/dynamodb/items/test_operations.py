@@ -328,7 +328,6 @@ def test_error_message_of_a_single_item_write_starts_with_the_number_of_errors(c
         client.scan(TableName="tab", FilterExpression="x")
 
 
-ONE_FAULT = "1 validation error detected: "
 LENGTH = "failed to satisfy constraint: Member must have length greater than or equal to 1"
 RETURNED = "Member must satisfy enum value set: [ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATED_NEW, NONE]"
 UNKNOWN = {"ReturnValues": "X", "ReturnConsumedCapacity": "X"}

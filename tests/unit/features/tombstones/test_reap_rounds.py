@@ -38,12 +38,6 @@ from tests.support.records import dot, record_of_dots
 SECOND = 1_000_000
 
 
-def put_and_sync(cluster: Cluster, at: int = 1, name: bytes = b"alice", ttl: int = 0) -> None:
-    cluster[at].put(name, b"book", w=2, ttl=ttl)
-    cluster.settle()
-    cluster.sync()
-
-
 def context(harness: OneNode, name: bytes = b"alice") -> bytes:
     stored = harness.store.get(harness.key(name))
     assert stored

@@ -282,7 +282,6 @@ def test_login_requires_a_valid_key_of_an_existing_user() -> None:
 # HTTP routes.
 
 T = RequiredRight(AccessLevel.READ, "t")
-WATCHING = RequiredRight(AccessLevel.READ, MONITOR)
 REST_RIGHTS: dict[int, dict[bytes, RequiredRight]] = {
     url_parsing.INDEX: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
     url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
