@@ -6,6 +6,12 @@ Each exemption is either a ``Limit``, which no design avoids and which the manua
 A checker first finds a violation, and only then asks whether an exemption covers that key at that
 time. ``checks/data_loss.py`` answers this for lost disks. A run counts the uses of each exemption.
 
+A condition in a checker needs no entry if it only states what the guarantee is. To tell the two
+apart, ask whether a user who saw the accepted result would be worse off than on a healthy cluster
+with the same settings. A read with ``r + w <= n`` may miss a write on a healthy cluster too, so
+that condition defines the guarantee. A read that misses a write because of a fault needs an entry.
+Neither needs a check that is skipped because the checker cannot observe the facts.
+
 An exemption is as narrow as its cause. For example, restoring a disk image excuses only the atomic
 keys of that node's partitions, and not their history before the restore. A request that fails
 during a fault counts as a use, but its key is still fully checked.
@@ -87,6 +93,22 @@ class Exemption(Enum):
         "operate/failures.md#copies-that-were-set-aside",
         "can hold values that were deleted long ago",
     )
+    # A record that a node keeps but no longer serves, because a fault has struck its disk. The
+    # other replicas are still checked.
+    SET_ASIDE_RECORD = Limit(
+        "operate/failures.md#copies-that-were-set-aside",
+        "it keeps them, never serves them, and fetches the current data from the other owners",
+    )
+    # In the accident runs, a refill that waits until an operator has reviewed such records.
+    AWAITED_REVIEW = Limit(
+        "operate/failures.md#if-a-refill-is-not-possible",
+        "If no other owner has them, review them",
+    )
+    # In the accident runs, an atomic key whose available owners all lack records of its partition.
+    NO_COMPLETE_LEADER = Limit(
+        "operate/failures.md#if-a-refill-is-not-possible",
+        "it does not lead the partitions in which it has lost records",
+    )
     # The simulator gives a new disk to a node that can neither open its files nor refill itself.
     REPLACED_BY_OPERATOR = Limit(
         "operate/failures.md#if-a-refill-is-not-possible",
@@ -124,6 +146,13 @@ class Exemption(Enum):
         "limitations.md#data-model",
         "can miss or repeat an item whose index key changes meanwhile",
     )
+    # The results and errors of calls on a table whose drop has begun.
+    CONCURRENT_DROP = Limit(
+        "reference/python.md#tables",
+        "Calls that overlap the drop can fail or miss records",
+    )
+    # In the API model, a record that an import lacks, if values of its table can expire.
+    EXPIRED_EXPORT = Limit("import.md#export", "An import skips the rows that have expired")
 
     # Availability.
 
@@ -140,6 +169,20 @@ class Exemption(Enum):
     WAITING_PUT = Limit(
         "reference/python.md#errors-and-retries",
         "A waiting write is resent only to the same node",
+    )
+    # A slow put that waited for an earlier write of its client to the same key.
+    QUEUED_WRITE = Limit(
+        "reference/python.md#errors-and-retries",
+        "A slow write also delays the client's later writes of that record",
+    )
+    # A slow request whose node had just started, and was waiting for its peers to confirm its data.
+    STARTING_NODE = Limit(
+        "reference/python.md#errors-and-retries",
+        "A request waits within its timeout if only a node that has just started could serve it",
+    )
+    # In the API model, a lock that is lost, or is granted late or out of order, after a fault.
+    INTERRUPTED_LOCK = Limit(
+        "data.md#locks", "A holder loses its lock if it cannot renew it in time"
     )
     # A put for which only replicas with empty disks are available.
     EMPTY_REPLICAS = Limit(
@@ -163,6 +206,11 @@ class Exemption(Enum):
         "changes.md#after-a-loss-of-data",
         "The keys that the consumer received last may then stay wrong",
     )
+    # In the API model, changes that a consumer receives again after a fault.
+    REPEATED_DELIVERY = Limit(
+        "changes.md#what-a-consumer-receives",
+        "the next worker receives the keys of the last batch again",
+    )
 
     # Backups.
 
@@ -181,7 +229,8 @@ class Exemption(Enum):
     # In the accident runs, a node that was being refilled when another node lost writes counts as a
     # lost disk.
     REFILL_FROM_EMPTY_NODE = KnownFault("a refill from an empty node deletes the last replica")
-    # A row that a bare engine hides in the engine tests. No simulation uses this.
+    # A row that a bare engine hides in the engine tests. In simulations, a wrong hint or Raft log
+    # entry that neither a scrub nor a restart has found.
     UNNOTICED_DAMAGE = KnownFault(
         "an engine without page checksums can hide a row",
         "limitations.md#after-several-faults-at-once",
@@ -205,12 +254,19 @@ class Exemption(Enum):
         "reference/settings.md#replication-and-repair",
         "Rebalancing can cause the limit to be exceeded",
     )
-    # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted.
+    # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted,
+    # or may have overlapped the creation of an index.
     INTERRUPTED_CALL = KnownFault(
         "an interrupted DynamoDB call leaves records behind",
         "reference/dynamodb.md#interrupted-transactions",
         "can also leave a small commit record that never expires",
     )
+    # A put with fewer than ``w`` acknowledgments, in a region that has fewer than ``w`` owners.
+    TOO_FEW_OWNERS = KnownFault("a region with fewer owners than w lowers the write quorum")
+    # In the accident runs, an unavailable table that status does not list.
+    STATUS_WITHOUT_TABLES = KnownFault("status omits tables if it asks a node with a new disk")
+    # In the API model, items that a batch leaves unprocessed in the first second of a table.
+    UNPROCESSED_IN_NEW_TABLE = KnownFault("a DynamoDB table is active before all nodes know it")
     # A partition of an older placement that is on fewer machines than it was at the start.
     JOIN_BEFORE_SPREAD = KnownFault(
         "a join or a leave before `kvorum spread` can put more replicas on one machine",

@@ -11,6 +11,8 @@ from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
+from tests.support.api_model.model.history import Call, Excuse, FaultPeriods, Outcome
+from tests.support.api_model.model.register import Register, Write
 
 ROOT = Path(__file__).parents[3]
 
@@ -18,7 +20,9 @@ ROOT = Path(__file__).parents[3]
 def section(link: str) -> str:
     """Return the text under a heading of the manual, without links and line breaks."""
     page, anchor = link.split("#")
-    parts = re.split(r"^#+ (.*)$", (ROOT / "docs" / page).read_text(encoding="utf-8"), flags=re.M)
+    # A comment in a code block looks like a heading.
+    prose = re.sub(r"```.*?```", "", (ROOT / "docs" / page).read_text(encoding="utf-8"), flags=re.S)
+    parts = re.split(r"^#+ (.*)$", prose, flags=re.M)
     anchors = [re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in parts[1::2]]
     text = parts[2::2][anchors.index(anchor)]
     return " ".join(re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", text).split())
@@ -36,6 +40,33 @@ def test_every_exemption_is_needed_by_some_checker() -> None:
     files.append(ROOT / "tests" / "conformance" / "test_engine_faults.py")
     source = "".join(file.read_text(encoding="utf-8") for file in files)
     assert set(re.findall(r"Exemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
+
+
+def test_api_model_names_only_existing_exemptions() -> None:
+    for excuse in Excuse:
+        assert Exemption[excuse.name].label == excuse.value
+
+
+@pytest.mark.parametrize(
+    ("is_lww", "read_at", "values", "expected"),
+    [
+        (False, 5, {2}, {}),
+        (False, 5, {1, 2}, {"stale_read": 1}),
+        (False, 60, {2}, {}),
+        (False, 60, {1, 2}, {"duplicate_sibling": 1}),
+        (True, 60, {2}, {}),
+        (True, 60, {1}, {"clock_order": 1}),
+    ],
+)
+def test_api_model_counts_an_exemption_only_if_a_read_needs_it(is_lww, read_at, values, expected):
+    """The value 2 replaces the value 1 during a fault."""
+    faults, register = FaultPeriods([(0, 10 * SECOND)]), Register(is_lww)
+    first, second, read = (Call(seconds * SECOND) for seconds in (1, 2, read_at))
+    for call in (first, second, read):
+        call.end(call.began + 1, Outcome.OK, faults)
+    register.writes += [Write(first, 1, (), may_move=read_at > 10), Write(second, 2, {1})]
+    assert not register.error(read, values)
+    assert faults.exemptions == expected
 
 
 def test_excused_keys_and_tables_are_not_fully_checked() -> None:

@@ -47,6 +47,7 @@ class Run:
         self.world.plan.inside = not (is_unusable and len(plan.accidents) > 1)
         self.expected = {name: {} for name in TABLES}  # The value of each key, or None if deleted.
         self._key_count = 0
+        self._unlisted = set()  # The tables that the latest status has not mentioned at all.
 
     def run(self):
         """Return the failures, each of which begins with the name of its check and a colon."""
@@ -80,6 +81,7 @@ class Run:
         try:
             self.client = SimulatedClient(self.cluster, addresses, timeout_seconds=3)
         except NoNodeReachable:
+            self.world.exemptions.use(Exemption.FAILED_REQUEST)
             self.cluster.sleep(2 * RESTART_US / 1_000_000)  # The only node has just found damage.
             self.client = SimulatedClient(self.cluster, addresses, timeout_seconds=3)
 
@@ -179,8 +181,10 @@ class Run:
                     self.fail(f"worse: {name} {key} can no longer be read: {errors[key]}")
             failed += [(key, "written") for key in self._write(name, 8)]
             is_claimed &= bool(failed) and name in self._available_in_status()
+            if failed and name in self._unlisted:
+                self.world.exemptions.use(Exemption.STATUS_WITHOUT_TABLES)
             for key, verb in failed:
-                if self._has_enough_replicas(name, key):
+                if not self.world.exemptions.use(self._why_unavailable(name, key)):
                     self.fail(f"unavailable: {name} {key} cannot be {verb}: {errors.get(key, '')}")
                 elif is_claimed and not self._touched_replicas(name, key):
                     self.fail(f"status: {name} is called available, but {key} cannot be {verb}")
@@ -194,6 +198,7 @@ class Run:
             self.cluster.sleep(1)
         for text in self._unhealed():
             self.fail(f"unhealed: {text}")
+        self.world.exemptions.use(Exemption.AWAITED_REVIEW.when(self._needs_review))
         self._connect()
         for name in TABLES:
             options = {} if name == "atomic" else {"r": min(3, len(self.world.machines))}
@@ -251,18 +256,21 @@ class Run:
     def _touched_replicas(self, name, key):
         return self.faults.touched.get(self._row_key(name, key), set())
 
-    def _has_enough_replicas(self, name, key):
+    def _why_unavailable(self, name, key):
         faults, ring = self.faults, self.world.ring
         partition = ring.partition_of_engine_key(self._row_key(name, key))
         entry = ring.entries[partition]
         bad = faults.down | faults.hung | faults.full | self._touched_replicas(name, key)
         non_voting = faults.forgetful | faults.stalled | faults.unreadable_logs[partition]
         bad |= non_voting if name == "atomic" else faults.lost_logs
-        if name == "atomic" and set(entry.owners) <= bad | faults.stalled_in(partition):
-            return False  # A leader must have all records of its partition.
-        return all(
+        has_enough_replicas = all(
             len(set(owners) - bad) >= (1 if name == "one" else min(2, len(owners)))
             for owners in filter(None, (entry.owners, entry.others))
+        )
+        if not has_enough_replicas:
+            return Exemption.FAILED_REQUEST
+        return Exemption.NO_COMPLETE_LEADER.when(
+            name == "atomic" and set(entry.owners) <= bad | faults.stalled_in(partition)
         )
 
     def _check_value(self, name, key, value):
@@ -283,6 +291,7 @@ class Run:
         with suppress(KvorumError):
             statuses, tables = self.client.statuses(), self.client.tables()
             topology = self.client.learn_topology()
+            self._unlisted = set(TABLES) - {table.name for table in tables}
             up = available_members(topology, statuses)
             has_outage = bool(atomic_outages(topology, statuses, tables))
             margin = margin_of(topology, tables, up, has_outage, readable_members(statuses))

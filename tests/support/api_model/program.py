@@ -5,6 +5,7 @@ threads, the clients and the commands.
 """
 
 from abc import ABC, abstractmethod
+from contextlib import contextmanager
 from functools import partial
 from random import Random
 
@@ -99,6 +100,19 @@ class Program(ABC):
     def is_healthy_since(self, time):
         return self.faults.is_healthy(time, self.now())
 
+    def excuse_after_fault(self, exemption, since):
+        """Excuse a violation, unless the cluster has been healthy since that time."""
+        return self.excuse(exemption.when(not self.is_healthy_since(since)))
+
+    @contextmanager
+    def excusing(self, exemption):
+        """Let an exemption, unless it is None, excuse a mismatch in the block."""
+        try:
+            yield
+        except Mismatch:
+            if not self.excuse(exemption):
+                raise
+
     def is_healthy_until_end(self):
         return self.faults.is_healthy(self.now(), NEVER)
 
@@ -116,7 +130,7 @@ class Program(ABC):
             try:
                 return function()
             except UNAVAILABLE:
-                if self.is_healthy_since(began):
+                if not self.excuse_after_fault(Exemption.FAILED_REQUEST, began):
                     raise
                 self.sleep(SECOND)
 
@@ -156,7 +170,7 @@ class Program(ABC):
                 function(c)
             self.note(f"{what} ends")
         except Mismatch as error:
-            if not table.is_dropped:
+            if not self.excuse(Exemption.CONCURRENT_DROP.when(table.is_dropped)):
                 self.fail(f"{error} [{what}, from {began}]")
         except SearchTooLong:
             self.unjudged += 1
@@ -169,7 +183,7 @@ class Program(ABC):
 
     def _is_excused(self, error, table, began):
         if table.is_dropped and not isinstance(error, kvorum.InternalError):
-            return True
+            return self.excuse(Exemption.CONCURRENT_DROP)
         if self.is_healthy_since(began):
             return False
         if not isinstance(error, kvorum.UnknownTable):

@@ -62,7 +62,7 @@ class RealProgram(Program):
         self.notes.append(text)
 
     def excuse(self, exemption):
-        return False
+        return exemption is not None
 
 
 def run_on_node(seed, folder, address, http_url):

@@ -207,6 +207,7 @@ def run_program(plan, keep_trace=False, until=""):
         except Exception:
             program.fail(f"exception: {traceback.format_exc()}")
         failures, digest, text = list(world.failures), trace.digest, trace.text()
+        world.exemptions.uses.update(program.faults.exemptions)
         world.counts[UNJUDGED] = program.unjudged
         program.threads.kill_all()
     return Result(

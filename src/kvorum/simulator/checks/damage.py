@@ -8,6 +8,7 @@
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.engine import SimulatedEngine
 
 if TYPE_CHECKING:
@@ -34,7 +35,10 @@ def find_remaining_damage(machine: "Machine") -> None:
         return
     buffer = machine.process.store.buffer
     for key, value in engine.wrong_rows.items():
-        if key < SPACE_HINTS and value != engine.records.get(key) and not buffer.overrides(key):
+        is_wrong = value != engine.records.get(key) and not buffer.overrides(key)
+        if is_wrong and not world.exemptions.use(
+            Exemption.UNNOTICED_DAMAGE.when(key >= SPACE_HINTS)
+        ):
             world.fail(f"unnoticed damage: {machine.name} still has a wrong row {key.hex()}")
     # The rest would be found when it is read, and would stop the node during the final checks.
     engine.wrong_rows.clear()

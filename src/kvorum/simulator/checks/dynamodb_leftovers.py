@@ -14,6 +14,7 @@ from kvorum.model.dynamodb_names import parse_storage_name
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, table_id_of
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import partition_key_of, record_of
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.simulation import World
 
 
@@ -24,21 +25,26 @@ def leftovers(world: World, items: dict[str, int], is_undisturbed: bool) -> Iter
     refer to it, and a second claim on an entry that is in use. These count only if no call was
     interrupted (``is_undisturbed``).
     """
+    exemption = Exemption.INTERRUPTED_CALL.when(not is_undisturbed)
     entries: Counter[tuple[str, int]] = Counter()
+    claims: Counter[tuple[str, int]] = Counter()
     for table, key, value in _values_on_leaders(world):
         name = parse_storage_name(table)
         if name is None:
-            if is_undisturbed and key.startswith(COMMIT_RECORD_PREFIX) and not value.expiry:
+            is_permanent = key.startswith(COMMIT_RECORD_PREFIX) and not value.expiry
+            if is_permanent and not world.exemptions.use(exemption):
                 yield f"left behind: the commit record {value.data!r} never expires"
         elif name.is_index:
-            entries[table, items.get(name.table, 0)] += (
-                len(decode_entry(value.data).claims) if is_undisturbed else 1
-            )
+            index = table, items.get(name.table, 0)
+            claims[index] += len(decode_entry(value.data).claims)
+            entries[index] += 1
         elif lock_of(value.data) is not None:
             yield f"left behind: {key!r} of {table} is still locked"
-    for (table, expected), count in entries.items():
+    for (table, expected), count in (claims if is_undisturbed else entries).items():
         if count > expected:
             yield f"left behind: the index {table} has {count} entries for {expected} items"
+        elif claims[table, expected] > expected:
+            world.exemptions.use(exemption)
 
 
 def _values_on_leaders(world: World) -> Iterator[tuple[str, bytes, Value]]:

@@ -105,6 +105,7 @@ class ExpiryChecker:
         expiry = Value(version.encoded).expiry
         if not expiry:
             return
+        allowed_us = self._world.plan.config.max_clock_skew_ms * 1_000
         if ended:
             self._world.count("values that had expired")
             if expiry > self.latest_clock():
@@ -113,6 +114,8 @@ class ExpiryChecker:
                     f"expired early: a get of {name} reports {version.write.text} as expired "
                     f"{early} us before any clock reaches its expiry time"
                 )
+            elif expiry > EPOCH + self._world.schedule.now + allowed_us + self._residue_ahead_us:
+                self._world.exemptions.use(self.uncorrectable_clocks, name)
         elif expiry <= EPOCH + started_at - self._behind_us:
             late = EPOCH + started_at - self._behind_us - expiry
             self._world.fail_unless(
@@ -121,6 +124,8 @@ class ExpiryChecker:
                 f"outlived: a get of {name} returned {version.write.text}, although it began "
                 f"{late} us after every clock had passed the expiry time",
             )
+        elif expiry <= EPOCH + started_at - allowed_us - self._residue_behind_us:
+            self._world.exemptions.use(self.uncorrectable_clocks, name)
 
     @property
     def uncorrectable_clocks(self) -> Exemption | None:

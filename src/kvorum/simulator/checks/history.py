@@ -188,11 +188,12 @@ class History(OutcomeObserver):
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
             generation_key = SPACE_GENERATIONS + partition.to_bytes(2, "big")
-            if not (
-                machine.damage_to()
+            may_be_stale = (
+                bool(machine.damage_to())
                 or machine.has_damaged(generation_key, generation_key + b"\0")
                 or self._world.has_missed_its_removal(machine, partition)
-            ):
+            )
+            if not self._world.exemptions.use(Exemption.SET_ASIDE_RECORD.when(may_be_stale)):
                 self._world.fail(
                     f"set aside: {machine.name} set its records aside as stale, although it "
                     "never lost data"

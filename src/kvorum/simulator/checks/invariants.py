@@ -248,10 +248,11 @@ class InvariantChecker:
             # A newly added region may have fewer owners than the table's write quorum.
             w = min(w, coordinator.fewest_owners(write.key, write.sent_at))
             disks = write.disks_of(w)
-        if len(holders) < w or on_disk < disks:
-            self._world.fail(
+            self._world.fail_unless(
+                Exemption.TOO_FEW_OWNERS.when(len(holders) >= w and on_disk >= disks),
+                write.name,
                 f"hollow ack: {write.text} required {w} replicas and {disks} disks, but was "
-                f"acknowledged with {acks}"
+                f"acknowledged with {acks}",
             )
 
     def _record_copy(
@@ -313,10 +314,12 @@ class InvariantChecker:
                 # A node sets the rows of a Merkle leaf aside once a fault has struck that leaf.
                 leaf = leaf_of(write.key)
                 is_struck = machine.has_damaged(leaf_start(leaf), leaf_start(leaf + 1))
-                if level == LEVEL_DISK and not is_struck:
-                    self._world.fail(
+                if level == LEVEL_DISK:
+                    self._world.fail_unless(
+                        Exemption.SET_ASIDE_RECORD.when(is_struck),
+                        write.name,
                         f"hollow ack: {machine.name} has lost {write.text}, which it "
-                        "acknowledged as on disk"
+                        "acknowledged as on disk",
                     )
                 return
             copy.position = self._history.position_of(process, version)
@@ -393,12 +396,7 @@ class InvariantChecker:
                 f"siblings: {name} has {len(siblings)} siblings, but its concurrent writes "
                 f"explain only {history.sibling_limit}"
             )
-        # Skip this check if the get read a fallback node, because a fallback node cannot know
-        # whether it is missing writes.
-        if not found.fallback_read:
-            self._world.wiped_regions.check_get(
-                history, name, found.coordinator, started_at, known | reaped
-            )
+        self._world.wiped_regions.check_get(history, name, found, started_at, known | reaped)
         ring = self._world.ring_of_member(found.replicas[0])
         owners_read = sum(replica in ring.owners_of_engine_key(key) for replica in found.replicas)
         self.check_quorum_overlap(
@@ -586,14 +584,14 @@ class InvariantChecker:
         Before the first fault, the only valid causes are resource limits and a lack of disks.
         """
         world = self._world
-        # Dropping a table fails its open requests with various errors.
-        if isinstance(error, TooManySiblings) or table in self.drop_begun:
+        if isinstance(error, TooManySiblings):
             return
         is_overloaded = isinstance(error, Overloaded | Throttled) or (
             isinstance(error, OutcomeUnknown) and world.is_crowded
         )
         world.fail_unless(
-            Exemption.OVERLOAD.when(is_overloaded)
+            Exemption.CONCURRENT_DROP.when(table in self.drop_begun)
+            or Exemption.OVERLOAD.when(is_overloaded)
             or Exemption.NEW_REGIONS.when(self._is_refused_before_first_sync(error))
             or Exemption.NEW_REGIONS.when(
                 self._is_refused_while_initializing(error, key, started_at)

@@ -65,25 +65,24 @@ class ListingChecker:
         # that one region has served the listing, and that all nodes had the same topology.
         if table.doomed:
             return
-        if ring is None or any(other is not ring for other in self._rings):
-            world.exemptions.use(Exemption.STALE_READ, table.name)
-            return
-        world.count("listings checked for omissions")
+        has_one_ring = ring is not None and all(other is ring for other in self._rings)
+        if has_one_ring:
+            world.count("listings checked for omissions")
+        has_moved = not (has_one_ring and world.agrees_since(self._started_at))
         for key, history in world.history.keys.items():
             if table_id_of(key) == self._table_id and self._is_omitted(key) and history.versions:
-                self._check_omitted_key(history, ring)
+                self._check_omitted_key(history, ring or world.ring, has_moved)
 
     def _is_omitted(self, key: bytes) -> bool:
         if self.skips_sort_keys:
             return not any(listed.startswith(key[:SORT_KEY_OFFSET]) for listed in self.listed)
         return key not in self.listed
 
-    def _check_omitted_key(self, history: KeyHistory, ring: Ring) -> None:
+    def _check_omitted_key(self, history: KeyHistory, ring: Ring, has_moved: bool) -> None:
         world, name = self._world, history.versions[0].write.name
         deleted = history.possibly_deleted(world.expiry.latest_clock())
         owners = ring.owners_of_engine_key(history.key)
         is_everywhere = all(any(history.held_before(self._started_at, (one,))) for one in owners)
-        has_moved = not world.agrees_since(self._started_at)
         if is_everywhere and not deleted:
             world.fail_unless(
                 Exemption.STALE_READ.when(has_moved),

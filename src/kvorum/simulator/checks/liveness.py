@@ -140,7 +140,9 @@ class LivenessChecker:
             best = self._entitled[client.host, needed] = self._find_entitled_since(client, needed)
         return best
 
-    def _find_entitled_since(self, client: "SimulatedClient", needed: int) -> int:
+    def _find_entitled_since(
+        self, client: "SimulatedClient", needed: int, excuses_starts: bool = True
+    ) -> int:
         best, host = NEVER, client.host
         for member in [client.only] if client.only else self._world.machines:
             reached = sorted(
@@ -149,7 +151,7 @@ class LivenessChecker:
                 if other != member
             )
             others = reached[needed - 2] if needed > 1 else 0
-            serves = self._waited_at.get(member, 0)
+            serves = self._waited_at.get(member, 0) if excuses_starts else 0
             best = min(best, max(self._reachable_since.get((host, member), NEVER), others, serves))
         return best
 
@@ -228,4 +230,15 @@ class LivenessChecker:
             self._world.fail(
                 f"not prompt: {operation.kind} {operation.name} of {operation.client.name} has "
                 f"been pending for {took // 1000} ms although {needed} nodes are reachable"
+            )
+        elif request.done and took <= limit_us < self._world.schedule.now - operation.started_at:
+            self._count_excused_wait(operation, needed, self._world.schedule.now - limit_us)
+
+    def _count_excused_wait(self, operation: "WorkloadOperation", needed: int, due: int) -> None:
+        """Record why an operation was allowed to wait, if it could have been served by ``due``."""
+        reachable_at = self._find_entitled_since(operation.client, needed, excuses_starts=False)
+        if max(reachable_at, self._failed_at) < due:
+            was_queued = self._queued_at.get(operation, 0) >= due
+            self._world.exemptions.use(
+                Exemption.QUEUED_WRITE if was_queued else Exemption.STARTING_NODE
             )

@@ -84,6 +84,9 @@ class RangeAgreement:
             if by_range == by_gets:
                 world.count(f"ranges compared with gets {situation}")
                 return
+            world.exemptions.use(
+                Exemption.FAILED_REQUEST if by_range is None else Exemption.STALE_READ
+            )
             world.schedule.run_until(world.schedule.now + SECOND)
         table, key, _ = _names(records[0])
         world.fail(

@@ -142,8 +142,13 @@ class RestorePointChecker:
             for number in sorted(found & write.removes):
                 if not (self._excuse(write, ended) or self._excuse(self.writes[number], ended)):
                     yield f"restore revives: {key} has the value {number} despite {write}"
-            if write.number not in found and not (
-                _may_be_absent(write, begun, found) or self._excuse(write, ended)
+            if write.number in found or _may_be_absent(write, begun, found):
+                continue
+            # With clock skew, an earlier write or delete can win too.
+            has_rival = bool(found) or any(one.is_delete or one.expires for one in begun)
+            clock_order = Exemption.CLOCK_ORDER.when(key.table == "lww" and has_rival)
+            if not (
+                self._world.exemptions.use(clock_order, key.label) or self._excuse(write, ended)
             ):
                 yield f"restore lacks: {write} is not among {sorted(found)}"
 
@@ -196,8 +201,9 @@ def _may_be_absent(write: NumberedWrite, begun: list[NumberedWrite], found: set[
         return True
     deletes = [other for other in begun if other.is_delete or other.expires]
     table = write.keys[0].table
-    if table == "lww":  # With clock skew, any write that this one has not read can win.
-        return bool(found or deletes)
+    if table == "lww":
+        winners = deletes + [other for other in begun if other.number in found]
+        return any(other.acked_at > write.began_at for other in winners)
     if table == "counter":
         return any(delete.acked_at > write.began_at for delete in deletes)
     return any(write.number in other.may_remove for other in begun)

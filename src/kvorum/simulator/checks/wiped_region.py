@@ -7,8 +7,10 @@ other regions had before the wipe and still have.
 
 from typing import TYPE_CHECKING
 
+from kvorum.client.results import Found
 from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.checks.key_history import KeyHistory
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -54,20 +56,23 @@ class WipedRegionChecker:
         return common
 
     def check_get(
-        self, history: KeyHistory, name: str, coordinator: int, started_at: int, seen: int
+        self, history: KeyHistory, name: str, found: Found, started_at: int, seen: int
     ) -> None:
         """Check that a get in a wiped or new region includes the writes of the other regions.
 
         ``seen`` is the bit mask of the writes that the response covers, or that were deleted for
         good.
         """
-        region = self._world.all_machines[coordinator].region
+        region = self._world.all_machines[found.coordinator].region
         since, known = self._wiped.get(region, (started_at, {}))
         if since >= started_at or history.key not in known:
             return
         missing = known[history.key] & self._held_elsewhere(history, region) & ~seen
         if missing:
-            self._world.fail(
+            self._world.fail_unless(
+                # A fallback node cannot know whether it is missing writes.
+                Exemption.STALE_READ.when(found.fallback_read),
+                name,
                 f"renewed: a get of {name} in a region with new disks misses "
-                f"{history.names_of(missing)}, which all owners elsewhere have"
+                f"{history.names_of(missing)}, which all owners elsewhere have",
             )

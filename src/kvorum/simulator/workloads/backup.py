@@ -90,6 +90,7 @@ class BackupWorkload:
                 folder = Path(self._folder.name)
                 path, manifest = make_backup(client, folder, "", allow_incomplete, now=self._now)
         except (ClientKilled, CommandFailed, *TRANSIENT_ERRORS) as error:
+            world.exemptions.use(Exemption.FAILED_REQUEST.when(not isinstance(error, ClientKilled)))
             world.count("backups unfinished")
             world.schedule.note(f"{io.name}: the backup is unfinished: {error!r}")
             return f"unfinished: {error!r}"

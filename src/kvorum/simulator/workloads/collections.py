@@ -14,6 +14,7 @@ from kvorum.errors import KvorumError
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.quorum import ResolutionName
 from kvorum.model.table_options import TableOptions
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ class CollectionWorkload:
             options = TableOptions(resolution=kind, durability="all")
             created = await process.run(make_create_table(kind, options))
         except KvorumError:
+            world.exemptions.use(Exemption.FAILED_REQUEST)
             world.count("collection tables not created")
             return
         key = engine_key(world.ring.hash_key, created.tables[0].id, KEY, b"")
@@ -75,6 +77,7 @@ class CollectionWorkload:
             try:
                 await _add(process, kind, number)
             except KvorumError:
+                world.exemptions.use(Exemption.FAILED_REQUEST)
                 world.count("collection writes failed")
             else:
                 self.acknowledged.append(

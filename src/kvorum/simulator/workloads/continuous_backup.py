@@ -100,6 +100,7 @@ class ContinuousBackupWorkload:
             except ClientKilled:
                 world.count("backup services killed")
             except TRANSIENT_ERRORS as error:
+                world.exemptions.use(Exemption.FAILED_REQUEST)
                 world.schedule.note(f"{io.name}: the backup service has failed: {error!r}")
                 world.schedule.run_until(min(world.schedule.now + SECOND // 2, killed_at))
             if (topology := io.session.routes.topology) is not None and topology.removals:

@@ -127,6 +127,10 @@ class DynamoWorkload:
         except CallFailed as failure:
             if failure.name not in (*RETRIED, *CONFLICTS, CONDITION_FAILED):
                 self._world.fail(f"unexpected error: {work} has failed with {failure}")
+            elif failure.name in RETRIED:
+                self._world.exemptions.use(
+                    Exemption.FAILED_REQUEST if failure.name in UNCERTAIN else Exemption.OVERLOAD
+                )
             in_transaction = any(len(write.keys) > 1 for write in self.history.by_key.get(key, ()))
             if failure.name == CONFLICTS[0] and key and not in_transaction:
                 self._world.fail(f"false conflict: {work} cannot have met a transaction")
@@ -273,7 +277,6 @@ class DynamoWorkload:
             and not any(world.counts[f"dynamodb {error}"] for error in UNCERTAIN)
         )
         if not is_undisturbed:
-            world.exemptions.use(Exemption.INTERRUPTED_CALL)
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
             await self._age_claims(sdk)

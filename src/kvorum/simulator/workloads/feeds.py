@@ -21,6 +21,7 @@ from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.feeds import FeedChecker, FeedWrite, Subscription
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.workloads.follow import SILENT
@@ -202,6 +203,8 @@ class FeedsWorkload:
                 write = FeedWrite(put.table_id, sent_at, world.schedule.now, key, ttl != 0)
                 world.exemptions.keys.add(f"{table}/{key.decode()}")
                 self._checker.acknowledged[value] = write
+            else:
+                world.exemptions.use(Exemption.FAILED_REQUEST)
 
         self._random.choice(self._clients).ask(put, on_done)
 

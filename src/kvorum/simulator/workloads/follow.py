@@ -113,6 +113,7 @@ class SimulatedConsumer:
                         return
                 await worker.confirm([change for change in changes if random.random() < 0.9])
             except KvorumError as error:
+                self._world.exemptions.use(Exemption.FAILED_REQUEST)
                 self._world.schedule.note(f"consumer of {self.table}: {error}")
                 await process.sleep(RETRY_US)
 

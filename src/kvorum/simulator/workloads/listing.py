@@ -12,6 +12,7 @@ from kvorum.client.ops.requests import Request
 from kvorum.client.record_listing import RecordWalk, records_of
 from kvorum.errors import TRANSIENT_ERRORS, UnknownTable
 from kvorum.simulator.checks.listings import ListingChecker
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ class SimulatedListing:
         self, client: "SimulatedClient", table: TablePlan, r: int | None, with_values: bool = True
     ) -> None:
         self._client = client
+        self._table = table
         self._world = client.world
         self._checker = ListingChecker(client.world, table, r or table.r)
         self._walk = (
@@ -67,6 +69,10 @@ class SimulatedListing:
         try:
             pause_us = self._read([request.error or request.result for request in batch])
         except (*TRANSIENT_ERRORS, UnknownTable) as error:
+            self._world.exemptions.use(
+                Exemption.CONCURRENT_DROP.when(self._table.name in self._world.checks.drop_begun)
+                or Exemption.FAILED_REQUEST
+            )
             self._world.count(f"listing {type(error).__name__}")
             self._world.schedule.note(f"{self._client.name} listing: {error}")
             return

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 import kvorum
+from kvorum.simulator.exemptions import Exemption
 from kvorum.triggers import DeadLetters, drop_trigger, run_trigger
 from tests.support.api_model.calls import CRDTS, NATIVE, VALUES, step
 from tests.support.api_model.calls.keys import set_value
@@ -66,7 +67,7 @@ class Copy:
             self.latest[key] = change.index, contents
         writes = len(c.table.stored[key])
         self._repeats[key, writes] = self._repeats[key, writes] + 1 if contents == previous else 0
-        if self._repeats[key, writes] > REPEATS_MAX and c.program.is_healthy_since(0):
+        if self._repeats[key, writes] > REPEATS_MAX and not _excuse_repetition(c):
             raise Mismatch(f"no progress: {self.name} receives {contents} of {key} over and over")
         return key
 
@@ -97,6 +98,10 @@ class Copy:
             self.check_complete(c, 0, call.began)
 
 
+def _excuse_repetition(c):
+    return c.program.excuse_after_fault(Exemption.REPEATED_DELIVERY, since=0)
+
+
 def _number(c, stored):
     """Decode the value of a write, which may have used another of the table's encodings."""
     *others, last = c.table.encodings
@@ -117,7 +122,7 @@ def _read_feed(c, copy, seconds=1.0, most=None):
     with c.open().changes(copy.name, timeout_seconds=seconds) as changes:
         for count, change in enumerate(changes, 1):
             key, _ = copy.note(c, change)
-            if change.index < last.get(key, 0) and c.program.is_healthy_since(0):
+            if change.index < last.get(key, 0) and not _excuse_repetition(c):
                 raise Mismatch(f"wrong change: the changes of {key} are out of order")
             last[key] = change.index
             if change.index >= copy.latest.get(key, (0,))[0]:
@@ -145,7 +150,8 @@ def watch_feed(c):
             copy.note(c, change)
     finally:
         changes.close()
-    if c.program.is_healthy_since(c.now - FEED_DELAY_US):
+    is_healthy = c.program.is_healthy_since(c.now - FEED_DELAY_US)
+    with c.program.excusing(Exemption.STALE_READ.when(not is_healthy)):
         copy.check_complete(c, began, c.now - FEED_DELAY_US)
 
 
@@ -253,6 +259,6 @@ def drop_consumers(c):
     call, copy = Call(c.now - EXPIRY_DELAY_US), Copy(name, None)
     run(c, copy)
     c.end(call, None)
-    if call.is_healthy:
+    with c.program.excusing(Exemption.STALE_READ.when(not call.is_healthy)):
         for key, record in c.table.records.items():
             record.check(call, copy.latest.get(key, (0, record.empty))[1])

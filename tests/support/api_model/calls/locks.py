@@ -3,6 +3,7 @@
 from collections import Counter
 
 import kvorum
+from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.calls import NATIVE, step
 from tests.support.api_model.model.history import SECOND, Mismatch
 
@@ -32,7 +33,7 @@ class LockModel:
         self.token = lock.token
         for since, overtakes in self.waiters.values():
             overtakes[worker] += c.now > since + QUEUED_US
-            if overtakes[worker] > OVERTAKES_MAX and c.program.is_healthy_since(since):
+            if overtakes[worker] > OVERTAKES_MAX and not _is_excused(c, since):
                 raise Mismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
 
 
@@ -48,21 +49,25 @@ def work_under_lock(c):
             _take_turn(c, model, worker, lock, job_us)
 
 
+def _is_excused(c, since):
+    return c.program.excuse_after_fault(Exemption.INTERRUPTED_LOCK, since)
+
+
 def _take_turn(c, model, worker, lock, job_us):
     began, is_blocking = c.now, c.chance(0.9)
-    was_free = not model.holders and not model.waiters and c.program.is_healthy_since(0)
+    was_free = not model.holders and not model.waiters
     model.waiters[worker] = began, Counter()
     try:
         is_acquired = lock.acquire(blocking=is_blocking)
     except kvorum.LockTimeout:
-        if c.program.is_healthy_since(began):
+        if not _is_excused(c, began):
             raise
         return
     finally:
         del model.waiters[worker]
     if not is_acquired:
         is_unused = not model.holders and not model.waiters and model.used_at < began - SECOND
-        if was_free and is_unused and c.program.is_healthy_since(0):
+        if was_free and is_unused and not _is_excused(c, 0):
             raise Mismatch("false conflict: a free lock was not acquired")
         return
     try:
@@ -72,7 +77,7 @@ def _take_turn(c, model, worker, lock, job_us):
             raise kvorum.LockLost("locked() or owned() is false")
         lock.check()
     except kvorum.LockLost:
-        if c.program.is_healthy_since(began):
+        if not _is_excused(c, began):
             raise
     finally:
         _release(c, model, lock, began)
@@ -85,6 +90,6 @@ def _release(c, model, lock, began):
     try:
         lock.release()
     except kvorum.LockLost:
-        if c.program.is_healthy_since(began):
+        if not _is_excused(c, began):
             raise
     model.used_at = c.now

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 import kvorum
+from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.caller import TTLS_SECONDS
 from tests.support.api_model.calls import ELEMENTS, NATIVE, VALUES, step
 from tests.support.api_model.model.history import SECOND, Call, Mismatch
@@ -78,7 +79,7 @@ def drop_and_replace(c, drop, drop_if_present):
     try:
         program.insist(drop)
     except kvorum.UnknownTable as error:
-        if program.is_healthy_since(table.creation.began):
+        if not program.excuse_after_fault(Exemption.FAILED_REQUEST, table.creation.began):
             program.fail(f"unexpected error: {error!r} from a drop")
     if not is_alone or not program.is_healthy_since(table.creation.began):
         # A creation that was under way may have created the table again.

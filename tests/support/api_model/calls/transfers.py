@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
+from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.calls import ELEMENTS, NATIVE, VALUES, elements, step
 from tests.support.api_model.calls.sequences import write_in_sequence
 from tests.support.api_model.calls.tables import settings_of
@@ -61,7 +62,7 @@ def _import(c, export, file, name):
             if contents == earlier.get(key, record.empty) and expires_at == NEVER:
                 # The file lacks the record, unless it has the same contents.
                 # An import also skips a row that has expired, even if the original lives on.
-                if not c.table.may_have_lifetimes:
+                with c.program.excusing(Exemption.EXPIRED_EXPORT.when(c.table.may_have_lifetimes)):
                     _check_either(record, export, record.empty, contents)
             else:
                 record.check(export, contents, NEVER if expires_at == NEVER else None)

@@ -1,5 +1,6 @@
 """Calls as their callers saw them, and the periods in which faults were injected."""
 
+from collections import Counter
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
@@ -14,6 +15,14 @@ CLOCK_LEAD_US = 10 * SECOND
 REPLICATION_US = SECOND
 # The command line shows times only in milliseconds.
 PRECISION_US = 1_000
+
+
+class Excuse(Enum):
+    """The labels of the entries of ``kvorum.simulator.exemptions`` that the model uses."""
+
+    STALE_READ = "stale_read"
+    CLOCK_ORDER = "clock_order"
+    DUPLICATE_SIBLING = "duplicate_sibling"
 
 
 class Mismatch(AssertionError):
@@ -33,6 +42,8 @@ class FaultPeriods:
     def __init__(self, faults=()):
         """``faults`` are pairs of a start and an end."""
         self._periods = sorted((start, end + RECOVERY_US) for start, end in faults)
+        # By label: how often only a fault could explain a result.
+        self.exemptions = Counter()
 
     def is_healthy(self, since, until):
         return not any(start <= until and since < end for start, end in self._periods)
@@ -66,13 +77,19 @@ class Call:
     follows: list["Call"] = field(default_factory=list)
     # The writes whose context was passed as ``after=``.
     after: list["Call"] = field(default_factory=list)
+    # Where to count the exemptions that the call's result needs. It is set when the call ends.
+    exemptions: Counter[str] | None = field(default=None, repr=False)
 
     def end(self, now, outcome, faults, has_quorum=True):
         """Record the result. ``has_quorum`` says whether the table has r + w > n."""
-        self.ended, self.outcome = now, outcome
+        self.ended, self.outcome, self.exemptions = now, outcome, faults.exemptions
         self.is_healthy = self.is_reliable = faults.is_healthy(self.began, now)
         self.over_at = faults.healthy_at(now) if outcome is Outcome.UNKNOWN else now
         self.visible_at = faults.healthy_at(now) + (0 if has_quorum else REPLICATION_US)
+
+    def use(self, excuse):
+        if self.exemptions is not None:
+            self.exemptions[excuse.value] += 1
 
     def keeps_order_after(self, other):
         """Return whether the calls were sent together, and must be applied in that order.

@@ -12,6 +12,7 @@ from tests.support.api_model.model.history import (
     PERMANENT,
     PRECISION_US,
     Call,
+    Excuse,
     Expiry,
     Mismatch,
     Outcome,
@@ -212,6 +213,14 @@ class CounterRecord:
         return max((write.call.visible_at for write in self._register.writes), default=0)
 
     def check(self, read, total, expires_at=None):
+        if error := self._error(read, total):
+            raise Mismatch(f"wrong count: {total} was read, but {error}")
+        if (strict := self._register.without_faults(read)) and self._error(strict, total):
+            read.use(Excuse.STALE_READ)
+        if expires_at not in (None, NEVER):
+            raise Mismatch("wrong expiry: a counter expires")
+
+    def _error(self, read, total):
         required = self._register.lost(read, ())
         possible = [write.value for write in self._register.candidates(read)]
         optional = [self._amounts[number] for number in possible if number not in required]
@@ -221,10 +230,6 @@ class CounterRecord:
             sums |= {earlier + amount for earlier in sums}
         least = sum(min(amount, 0) for amount in optional[SUBSET_SIZE_MAX:])
         most = sum(max(amount, 0) for amount in optional[SUBSET_SIZE_MAX:])
-        if not any(least <= rest - one <= most for one in sums):
-            raise Mismatch(
-                f"wrong count: {total} was read, but the counter is {total - rest} plus some of "
-                f"{optional}"
-            )
-        if expires_at not in (None, NEVER):
-            raise Mismatch("wrong expiry: a counter expires")
+        if any(least <= rest - one <= most for one in sums):
+            return ""
+        return f"the counter is {total - rest} plus some of {optional}"

@@ -6,12 +6,13 @@ it. A value must be returned unless something may have replaced it, or it may ha
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tests.support.api_model.model.history import (
     CLOCK_LEAD_US,
     PERMANENT,
     Call,
+    Excuse,
     Expiry,
     Outcome,
 )
@@ -115,8 +116,44 @@ class Register:
                 explained.append(write)
         return [write.value for write in left if write.is_applied and read.sees(write.call)]
 
+    def without_faults(self, read):
+        """Return the read as if no fault could hide a write from it, or None if none could."""
+        hidden = [
+            call
+            for call in (write.call for write in self.writes)
+            if not (read.is_healthy and call.is_healthy)
+            if call.outcome is Outcome.OK and call.ended <= read.began and not read.sees(call)
+        ]
+        return replace(read, after=[*read.after, *hidden]) if hidden else None
+
+    def _count_excuses(self, read, values):
+        """Count the exemptions that an allowed result has needed."""
+        if (strict := self.without_faults(read)) and self._error(strict, values):
+            read.use(Excuse.STALE_READ)
+        for write in self.writes:
+            if write.call.is_healthy or write.value not in values or write.original is not None:
+                continue
+            seen = [one for one in self.writes if one.is_applied and read.sees(one.call)]
+            later = [
+                one for one in seen if one is not write and write.call.over_at <= one.call.began
+            ]
+            if not later or not self._is_candidate(read, write):
+                continue
+            if self.is_lww and any(one.value is not None for one in later):
+                read.use(Excuse.CLOCK_ORDER)
+            elif write.may_move and any(
+                one.replaces is not CURRENT and write.value in one.replaces for one in later
+            ):
+                read.use(Excuse.DUPLICATE_SIBLING)
+
     def error(self, read, values):
         """Return why a read cannot have returned these values, or an empty string."""
+        error = self._error(read, values)
+        if not error and read.exemptions is not None:
+            self._count_excuses(read, values)
+        return error
+
+    def _error(self, read, values):
         possible = {write.value for write in self.candidates(read)}
         if extra := set(values) - possible:
             return f"{sorted(extra)} cannot be there; only {sorted(possible)} can"
