@@ -139,3 +139,37 @@ def test_single_node_grows_to_three_cores_shrinks_and_grows_again(
         return True
 
     wait_until(has_read_all_keys, "the owners stay unreachable", TIMEOUT_SECONDS)
+
+
+def test_removed_founder_fails_without_join_and_returns_and_moves_with_it(
+    machine: MachineProcess, tmp_path: Path
+) -> None:
+    def nodes_of_machine() -> dict[str, int]:
+        with Client([address]) as client:
+            members = client.learn_topology().members
+        return {one.name: one.port for one in members if one.name.startswith("m-")}
+
+    def join_at(port: int) -> None:
+        machine.start([*serve, "--join", address, "--listen", f"127.0.0.1:{port}"])
+        machine.wait_for_starts(2)
+        assert nodes_of_machine() == {"m-1": port, "m-2": port + 1}
+        machine.stop()
+
+    serve, address = found_cluster(tmp_path, "k-1", "k-2", "m-1", "m-2")
+    keeper = MachineProcess("k", tmp_path)
+    keeper.start(serve)
+    try:
+        machine.start(serve)
+        keeper.wait_for_starts(2)
+        machine.wait_for_starts(2)
+        first_port = nodes_of_machine()["m-1"]
+        assert kvorum("leave", "m-1", "m-2", "--nodes", address).code == 0
+        assert machine.wait() == 0
+        shutil.rmtree(machine.data)
+        machine.start(serve)
+        assert machine.wait() == 2, "the service manager must learn that no node was admitted"
+        shutil.rmtree(machine.data)
+        join_at(first_port)
+        join_at(free_port_range(2))
+    finally:
+        keeper.kill()

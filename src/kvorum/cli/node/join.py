@@ -278,11 +278,25 @@ def _beside_neighbors(
     return options
 
 
+def _check_predecessor_is_gone(topology: Topology, name: str, listen: str) -> None:
+    """Make the caller retry while a force-removed member still has this name or address."""
+    own = read_address("--listen", listen)
+    for member in topology.members:
+        is_predecessor = member.name == name or Address(member.host, member.port) == own
+        if is_predecessor and member.state == "lost":
+            # The cluster's own refusal would end the service for good, although waiting helps.
+            raise QuorumNotMet(
+                f"the cluster is still removing the earlier node {member.name} at "
+                f"{member.address}; `kvorum status` shows the progress"
+            )
+
+
 def _join_as_new_member(
     name: str, listen: str, join_options: JoinOptions, machine: str, client: Client
 ) -> tuple[bytes, str]:
     """Join the cluster, and return the encoded topology and a message about the data transfer."""
     before = client.learn_topology()
+    _check_predecessor_is_gone(before, name, listen)
     host = read_address("--listen", listen).host
     join_options = _beside_neighbors(before, host, machine, join_options)
     region = _region_to_join(before, join_options.region)

@@ -24,6 +24,7 @@ from kvorum.cli.node.settings import (
     read_config,
     read_topology,
 )
+from kvorum.cli.node.starting_topology import starts_from_file
 from kvorum.client.net.addresses import Address
 from kvorum.config import MEANINGS
 from kvorum.dynamodb_server.runtime import add_native_port
@@ -59,8 +60,8 @@ FoundingTopology = Annotated[
 JoinAddresses = Annotated[
     str | None,
     "--join HOST:PORT,...",
-    "Join the running cluster that these nodes belong to. Ignored if the --topology file lists "
-    "this node.",
+    "Join the running cluster that these nodes belong to. If they respond, the cluster overrides "
+    "the --topology file.",
 ]
 ListenAddress = Annotated[
     str | None,
@@ -238,10 +239,10 @@ def _starting_topology(
 ) -> Topology:
     """Return the topology from ``--topology`` or the data directory, or else join the cluster."""
     name = options.name
-    if topology is None or (join and topology.named(name) is None):
+    secure = options.secure.file if options.secure is not None else None
+    if topology is None or not starts_from_file(topology, name, join, listen, options.data, secure):
         if listen is not None:
             check_machine(options, read_address("--listen", listen))
-        secure = options.secure.file if options.secure is not None else None
         topology = joined_topology(
             name, join, listen, join_options, options.data, secure, options.machine
         )

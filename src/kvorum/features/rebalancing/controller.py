@@ -67,7 +67,7 @@ JOIN_REQUEST_AGE_MAX_US: Final = 60_000_000  # How long a client may keep retryi
 VOTER_POLL_TIMEOUT_US: Final = 500_000
 REMOVED: Final = (
     "this node left or was removed from the cluster while it was down or unreachable. To use this "
-    "machine again, join under a new name and with an empty data directory"
+    "machine again, start it with --join and an empty data directory"
 )
 
 

@@ -235,8 +235,8 @@ class MemberUpdate(RequestedChange[MemberChange]):
             raise _unknown(topology, request.name)
         if any(member.state == "lost" for member in affected) and request.action != "lose":
             raise BadRequest(
-                f"{request.name} was declared lost; it can only join again as a new node, under a "
-                "new name"
+                f"{request.name} was declared lost; it can only join again as a new node, with an "
+                "empty data directory"
             )
         changed = {member.id: self._changed(member) for member in affected}
         if changed[affected[0].id].host != affected[0].host:

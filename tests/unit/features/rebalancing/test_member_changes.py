@@ -120,7 +120,7 @@ def test_declaring_one_of_three_nodes_lost_needs_no_override_flag() -> None:
         (
             change("d", "stay"),
             apply_checked(change("d", "lose"), FOUR),
-            "join .*new name",
+            "join .*empty data directory",
         ),
         (join("a b"), THREE, "a b"),
         (join("z", host="::"), THREE, ":: .*wildcard"),
