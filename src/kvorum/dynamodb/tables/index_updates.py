@@ -122,20 +122,19 @@ def _with_units(
     on_demand = updated_on_demand_limits(
         index.on_demand, request.on_demand_throughput, record.billing
     )
+    index = msgspec.structs.replace(index, on_demand=on_demand)
     units = request.provisioned_throughput
-    if units is None:
-        warm = updated_warm_throughput(index, request.warm_throughput)
-        return msgspec.structs.replace(index, on_demand=on_demand, warm=warm)
-    if max(units.read_capacity_units, units.write_capacity_units) > UNITS_MAX:
-        raise _blocked()
-    if record.billing == ON_DEMAND:
-        raise invalid_parameter(
-            f"ProvisionedThroughput should not be specified for index: {index.name} when"
-            " BillingMode is PAY_PER_REQUEST"
-        )
-    return with_provisioned_throughput(
-        msgspec.structs.replace(index, on_demand=on_demand), units, now
-    )
+    if units is not None:
+        if max(units.read_capacity_units, units.write_capacity_units) > UNITS_MAX:
+            raise _blocked()
+        if record.billing == ON_DEMAND:
+            raise invalid_parameter(
+                f"ProvisionedThroughput should not be specified for index: {index.name} when"
+                " BillingMode is PAY_PER_REQUEST"
+            )
+        index = with_provisioned_throughput(index, units, now)
+    index.warm = updated_warm_throughput(index, request.warm_throughput)
+    return index
 
 
 def _blocked() -> Failure:

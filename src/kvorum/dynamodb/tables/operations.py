@@ -183,7 +183,7 @@ def _with_settings(
             changes["on_demand_from"] = now
         changes["indexes"] = [
             msgspec.structs.replace(index, read_units=0, write_units=0, on_demand={})
-            if request.billing_mode != record.billing
+            if request.billing_mode != record.billing and not is_new
             else index
             for index in record.indexes
         ]
