@@ -11,7 +11,6 @@ import pytest
 
 import kvorum
 from kvorum import triggers
-from kvorum.dynamodb import routes
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from tests.support import api_model
@@ -19,7 +18,7 @@ from tests.support.api_model import program
 from tests.support.api_model.calls import consumers
 from tests.support.api_model.calls.all_steps import STEPS
 from tests.support.api_model.plans import TYPES
-from tests.support.api_model.simulated import SimulatedProgram, run_program
+from tests.support.api_model.simulated import run_program
 
 CLASSES = (
     "Client", "Table", "ElementTable", "Set", "Map", "Counter", "Lock", "ChangeFeed", "Follower",
@@ -64,10 +63,6 @@ REASONS = {
     ),
     "is only another way to call next() or close()": "ChangeFeed.send ChangeFeed.throw",
     "sends no request": "verify_webhook",
-    "is judged by kvorum simulate --dynamodb": "UpdateTable UpdateTimeToLive DescribeTimeToLive",
-    "stores or reports metadata that has no effect on items": (
-        "DescribeEndpoints DescribeLimits ListTagsOfResource TagResource UntagResource"
-    ),
 }
 NOT_MODELED = {name for names in REASONS.values() for name in names.split()}
 
@@ -120,17 +115,6 @@ def test_each_public_call_has_a_model_or_a_reason(monkeypatch):
     for name in triggers.__all__:
         if inspect.isfunction(function := getattr(triggers, name)):
             watch(consumers, name, function, name)
-    operations = (
-        routes.OPERATIONS | routes.streams.OPERATIONS
-    ).keys() - routes.unsupported.OPERATIONS
-    public |= {operation.decode() for operation in operations}
-    send = SimulatedProgram.dynamodb
-
-    def send_and_record(self, client, operation, **request):
-        called.add(operation)
-        return send(self, client, operation, **request)
-
-    monkeypatch.setattr(SimulatedProgram, "dynamodb", send_and_record)
     # ``add`` needs a codec that stores decimal numbers.
     monkeypatch.setattr(program, "ENCODINGS", program.ENCODINGS[:1])
     for table_type in dict.fromkeys(TYPES):

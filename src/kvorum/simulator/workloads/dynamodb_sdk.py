@@ -82,7 +82,7 @@ class Sdk(CoroutineClient):
             self._check_promptness(query, target, began, False)
             return NO_RESPONSE, str(error)
         self._check_promptness(query, target, began, answer.status < 500)
-        document = msgspec.json.decode(answer.body)
+        document = msgspec.json.decode(answer.body or b"{}")  # TagResource returns no body.
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
         if name == "ResourceNotFoundException":
             # Two nodes with empty disks can tell each other that there are no tables.

@@ -1,7 +1,7 @@
 """The DynamoDB API. Each item is an atomic record whose value is the attribute ``n``.
 
 Whether a transaction is atomic across items, and whether indexes match their tables, is judged by
-``kvorum simulate --dynamodb``.
+``kvorum simulate --dynamodb``. The sessions of ``dynamodb/`` pass all other parameters.
 """
 
 from functools import wraps
@@ -12,6 +12,7 @@ from tests.support.api_model.calls import step
 from tests.support.api_model.calls.tables import drop_and_replace
 from tests.support.api_model.model.atomic import State
 from tests.support.api_model.model.history import SECOND, Call, Mismatch, Outcome
+from tests.support.api_model.model.item_expressions import Comparison
 from tests.support.api_model.model.tables import RECORD_KEYS
 
 DYNAMODB = ("dynamodb",)
@@ -25,7 +26,7 @@ class Rejected(kvorum.Refused):
 
     def __init__(self, name, document):
         super().__init__(f"{name}: {document}")
-        self.name = name
+        self.name, self.document = name, document
 
 
 def item_step(weight=1.0):
@@ -221,6 +222,43 @@ def update_item(c):
     else:
         response = api(c, call, "UpdateItem", **_addition(c, amount), ReturnValues="ALL_NEW")
         totals.append(values_of(response["Attributes"]))
+    c.record.verify()
+
+
+@item_step(weight=3)
+def write_item_if(c):
+    """Read an item, and write it on a condition whose bound is the number that was read."""
+    read = Call(c.now)
+    seen = values_of(api(c, read, "GetItem", **_of_item(c)).get("Item"))
+    c.record.observe(read, seen)
+    bound, sign = min(seen, default=0), c.random.choice(("=", "=", "<>", "<", "<=", ">", ">="))
+    condition = Comparison(("n",), sign, (bound,))
+
+    def holds(value):
+        return condition.holds({} if value is None else {"n": value})
+
+    operation = c.random.choice(("PutItem", "UpdateItem", "DeleteItem"))
+    call, number = Call(c.now), None if operation == "DeleteItem" else c.program.new_number()
+    request = _of_item(c) | {
+        "ConditionExpression": f"n {sign} :bound",
+        "ExpressionAttributeValues": {":bound": {"N": str(bound)}},
+        "ReturnValuesOnConditionCheckFailure": "ALL_OLD",
+    }
+    if operation == "PutItem":
+        request["Item"] = request.pop("Key") | {"n": {"N": str(number)}}
+    elif operation == "UpdateItem":
+        request["UpdateExpression"] = "SET n = :n"
+        request["ExpressionAttributeValues"][":n"] = {"N": str(number)}
+    _write(c, call, number, holds)
+    try:
+        api(c, call, operation, **request)
+    except Rejected as error:
+        if error.name not in CONDITION_FAILED:
+            raise
+        found = values_of(error.document.get("Item"))
+        if holds(min(found, default=None)):
+            raise Mismatch(f"false conflict: n {sign} {bound} holds for {found}") from None
+        c.record.observe(call, found)
     c.record.verify()
 
 
