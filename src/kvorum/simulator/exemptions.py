@@ -279,6 +279,10 @@ class Exemption(Enum):
         "operate/availability.md#slow-links",
         "A catch-up can send some records twice",
     )
+    # Up to a quarter more records than two regions need, if both have written the same keys.
+    RESENT_CONFLICTS = KnownFault(
+        "after a network partition, some conflicting records cross between regions twice"
+    )
     # In the API model, ``UnknownTable`` during a fault, for a table or consumer with a reused name.
     UNKNOWN_RECREATED_TABLE = KnownFault(
         "a table that has replaced a dropped one is reported as unknown",

@@ -254,6 +254,8 @@ def test_old_row_does_not_revive_a_deleted_key(lab):
 
 @pytest.mark.parametrize("row", ["vote", "last entry"])
 def test_node_that_has_lost_a_row_of_its_raft_state_refills(lab, row):
+    # The write-ahead log would restore the row if the last flush had not deleted its segment yet.
+    lab.flush("b")
     lab.cluster.kill("b")
     entries = [key for key in lab.machine("b").engine.records if key.startswith(SPACE_LOG)]
     lab.damage("b", raft_state_key(lab.partition) if row == "vote" else max(entries))

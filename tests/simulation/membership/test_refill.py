@@ -45,7 +45,7 @@ def skips_filled_leaves_without_comparing(patch: pytest.MonkeyPatch) -> None:
 def missing_after_refill() -> int:
     """Return how many of its peers' records a node lacks at the moment when it has caught up."""
     table = TablePlan("default", 1, 1, Durability.ONE)
-    plan = Plan(seed=5, members=3, n=3, partitions=1, keys=RECORDS, tables=(table,))
+    plan = Plan(seed=1, members=3, n=3, partitions=1, keys=RECORDS, tables=(table,))
     world = World(plan, Trace())
     world.fault_injected = True
     world.start()

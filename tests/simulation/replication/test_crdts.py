@@ -92,7 +92,7 @@ def write_twice_while_a_node_hangs() -> object:
 
 def write_again_after_a_node_has_hung() -> object:
     """A paused node resumes after the client's first write to it has timed out."""
-    with Cluster(seed=2) as cluster:
+    with Cluster() as cluster:
         client = cluster.client()
         client.create_table("carts", resolution="map")
         cart = client.maps("carts")["dora"]

@@ -37,6 +37,7 @@ def test_manual_states_the_limitation(exemption: Exemption) -> None:
 def test_every_exemption_is_needed_by_some_checker() -> None:
     files = list((ROOT / "src" / "kvorum" / "simulator").rglob("*.py"))
     files += (ROOT / "tests" / "support").rglob("*.py")
+    files += (ROOT / "tests" / "simulation" / "replication").rglob("*.py")
     files.append(ROOT / "tests" / "conformance" / "test_engine_faults.py")
     source = "".join(file.read_text(encoding="utf-8") for file in files)
     assert set(re.findall(r"Exemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
