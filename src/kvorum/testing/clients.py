@@ -13,6 +13,7 @@ from kvorum.client.ops.requests import Call, Request
 from kvorum.client.runtime.blocking import BlockingRuntime
 from kvorum.client.runtime.interface import Runtime
 from kvorum.client.runtime.options import ClientOptions
+from kvorum.client.runtime.turns import Signal
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
 from kvorum.overrides import override
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
 
 T = TypeVar("T")
+C = TypeVar("C", bound=Call)
 
 CLUSTER_ENDED: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each "
@@ -125,6 +127,13 @@ class SimulatedRuntime(BlockingRuntime):
         start_timer(self.cluster, self._io, duration, call)
         self.cluster.scheduler.wait_until(lambda: not call.open or stopped.is_set(), is_idle=True)
 
+    @override
+    def wait_for(self, signal: Signal, duration: int | None) -> None:
+        if signal.is_set:
+            return
+        call = start_timeout(self.cluster, self._io, duration, Call())
+        self.cluster.scheduler.wait_until(lambda: not call.open or signal.is_set, is_idle=True)
+
     def _pause(self, duration: int, is_idle: bool) -> None:
         call = Call()
         start_timer(self.cluster, self._io, duration, call)
@@ -187,6 +196,15 @@ def start_timer(cluster: "Cluster", io: SimulatedIoAdapter, duration: int, call:
     call.open += 1
     with cluster.scheduler:
         io.world.schedule.after(duration, call.settled)
+
+
+def start_timeout(cluster: "Cluster", io: SimulatedIoAdapter, duration: int | None, call: C) -> C:
+    """Keep a call pending until a timeout, or forever if ``duration`` is None."""
+    if duration is None:
+        call.open += 1
+    else:
+        start_timer(cluster, io, max(0, duration), call)
+    return call
 
 
 def trace_outcomes(cluster: "Cluster", io: SimulatedIoAdapter, batch: list[Any]) -> None:

@@ -54,6 +54,11 @@ class _Runtime(KillableRuntime):
     def sleep(self, duration):
         self._threads.sleep(duration)
 
+    def wait_for(self, signal, duration):
+        if not signal.is_set:
+            signal.wake = self._threads.waker()
+            self._threads.wait(lambda: signal.is_set, duration and max(0, duration))
+
     def idle_unless(self, stopped, duration):
         if isinstance(stopped, Event):
             stopped.wait(duration / 1e6)
@@ -81,6 +86,9 @@ class _AsyncRuntime(CoroutineClient):
 
     async def sleep(self, duration):
         self._blocking.sleep(duration)
+
+    async def wait_for(self, signal, duration):
+        self._blocking.wait_for(signal, duration)
 
 
 class _Awaiting:

@@ -19,7 +19,6 @@ from collections.abc import (
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar
 
-from kvorum.backoff import doubled_pause_us
 from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import (
@@ -52,7 +51,8 @@ from kvorum.client.results import (
     live_versions,
     oldest_first,
 )
-from kvorum.errors import BadRequest, UndecodableValue
+from kvorum.client.runtime.turns import Turns
+from kvorum.errors import BadRequest, Overloaded, UndecodableValue
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
     EXACT_LIFETIME,
@@ -75,9 +75,10 @@ if TYPE_CHECKING:
 E = TypeVar("E", covariant=True)
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
-# The first and the longest pause of a change that waits for an earlier change of the same set.
-FIRST_TURN_PAUSE_US: Final = 250
-LONGEST_TURN_PAUSE_US: Final = 50_000
+SET_CHANGE_TOO_LATE: Final = (
+    "the set was not changed, because reading it, or waiting for this client's earlier changes of "
+    "it, took the whole timeout. Try again, or raise timeout_seconds"
+)
 
 
 class _Contents(Protocol[R]):
@@ -454,6 +455,13 @@ class AnySet(AnyElements[V]):
     def _contents(self, found: Found[V]) -> set[V]:
         return elements_of(self._checked(found))
 
+    def _until(self, deadline: int, put: requests.Put[Any]) -> requests.Put[Any]:
+        """Give a change the time that is left of its call's timeout."""
+        put.timeout = deadline - self._runtime.now()
+        if put.timeout <= 0:
+            raise Overloaded(SET_CHANGE_TOO_LATE)
+        return put
+
 
 class AnyMap(AnyElements[V]):
     _kind = b"map"
@@ -506,12 +514,15 @@ class Set(AnySet[V], MutableSet[V]):
         """
         self._cached = None
         change = set_change(self._values, add, (), for_python=True)
-        if remove := list(remove):
+        remove = list(remove)
+        deadline = self._runtime.now() + self._runtime.timeout_us
+        if remove:
             found = self._checked(self._runtime.run(self._get(None)))
             change = _removals_of(found, self._values, remove) + change
         if not change and ttl_seconds is None:
             return None
-        return _if_written(self._runtime.run(self._change(change, ttl_seconds, extend_only)))
+        put = self._change(change, ttl_seconds, extend_only)
+        return _if_written(self._runtime.run(self._until(deadline, put)))
 
     @override
     def add(self, *elements: V) -> None:
@@ -708,10 +719,13 @@ class AsyncSet(AnySet[V]):
         the change may or may not have been applied.
         """
         change = set_change(self._values, add, (), for_python=True)
-        change = await self._removals_in_turn(list(remove)) + change
+        remove = list(remove)
+        deadline = self._runtime.now() + self._runtime.timeout_us
+        change = await self._removals_in_turn(remove, deadline) + change
         if not change and ttl_seconds is None:
             return None
-        return _if_written(await self._runtime.run(self._change(change, ttl_seconds, extend_only)))
+        put = self._change(change, ttl_seconds, extend_only)
+        return _if_written(await self._runtime.run(self._until(deadline, put)))
 
     async def add(self, *elements: V) -> None:
         """Add elements in one request. See ``change``."""
@@ -726,37 +740,29 @@ class AsyncSet(AnySet[V]):
 
     async def clear(self) -> None:
         """Remove all elements. Elements that other clients add concurrently are kept."""
-        await self._removals_in_turn([])
-        await self._runtime.run(self._delete())
+        deadline = self._runtime.now() + self._runtime.timeout_us
+        await self._removals_in_turn([], deadline)
+        await self._runtime.run(self._until(deadline, self._delete()))
 
-    async def _removals_in_turn(self, remove: list[V | UndecodableValue]) -> bytes:
+    async def _removals_in_turn(self, remove: list[V | UndecodableValue], deadline: int) -> bytes:
         """Encode removals, and wait until the client has sent its earlier changes of this set.
 
-        Otherwise a later addition would overtake a removal that is still reading the set. The wait
-        is a series of pauses, because the simulator's runtime has no asyncio events.
+        Otherwise a later addition would overtake a removal that is still reading the set. The
+        caller must send its change without awaiting anything else first.
         """
         runtime = self._runtime
         if not remove and not runtime.unsent_set_changes:
             return b""
         get = requests.make_get(*self.place, None, None, self._values)
-        place, turn = (self._table, get.partition_key, get.sort_key), object()
-        turns = runtime.unsent_set_changes.setdefault(place, [])
-        turns.append(turn)
-        try:
+        place = (self._table, get.partition_key, get.sort_key)
+        with runtime.unsent_set_changes.setdefault(place, Turns(are_instant=True)).join() as turn:
             removals = b""
             if remove:
                 removals = _removals_of(self._checked(await runtime.run(get)), self._values, remove)
-            pauses = 0
-            while turns[0] is not turn:
-                await runtime.sleep(
-                    doubled_pause_us(FIRST_TURN_PAUSE_US, LONGEST_TURN_PAUSE_US, pauses)
-                )
-                pauses += 1
+            await runtime.wait_for(turn, deadline - runtime.now())
+            if not turn.is_first:
+                raise Overloaded(SET_CHANGE_TOO_LATE)
             return removals
-        finally:
-            turns.remove(turn)
-            if not turns:
-                del runtime.unsent_set_changes[place]
 
 
 class AsyncMap(AnyMap[V]):

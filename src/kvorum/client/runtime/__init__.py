@@ -5,6 +5,7 @@ are built on it, and so are kvorum's own programs, such as backups, triggers and
 
 - ``async_interface.py`` defines ``AsyncRuntime``, from which ``Runtime`` is generated. Both inherit
   the clock, the pauses and the routes from ``base.py``.
+- ``turns.py`` has the signals and queues with which threads and tasks wait for each other.
 - ``blocking.py`` and ``event_loop.py`` implement them with sockets. ``kvorum.testing`` and the
   simulator have implementations with virtual time.
 """

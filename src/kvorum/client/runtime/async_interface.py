@@ -53,7 +53,7 @@ class AsyncRuntime(AsyncPauses):
     async def run(self, request: Request[T]) -> T:
         """Run one request, and return its result or raise its error."""
         if self.starting_feeds:
-            await self._wait_for_feeds()
+            request.timeout = await self._wait_for_feeds(request.timeout or self.timeout_us)
         call = self.new_call()
         self.submit([request], call)
         await self.wait(call, [request])
@@ -73,7 +73,7 @@ class AsyncRuntime(AsyncPauses):
         requests are resent for as long as some of them get through.
         """
         if self.starting_feeds:
-            await self._wait_for_feeds()
+            await self._wait_for_feeds(self.timeout_us)
         pipeline = multi_request.Pipeline(batch, window, self.bulk_window)
         call = self.new_call()
         while not pipeline.finished:
@@ -114,9 +114,9 @@ class AsyncRuntime(AsyncPauses):
 
     async def run_update(self, update: multi_request.Update[V]) -> Stored[V]:
         """Run the reads and writes of a read-modify-write, with a backoff after conflicts."""
-        if self.starting_feeds:
-            await self._wait_for_feeds()
         deadline = self.now() + self.timeout_us
+        if self.starting_feeds:
+            await self._wait_for_feeds(self.timeout_us)
         try:
             while True:
                 call = self.new_call()

@@ -6,14 +6,18 @@ Times and durations are in microseconds.
 
 from __future__ import annotations
 
+import threading
 import time
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Any, NoReturn
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 from weakref import WeakValueDictionary
 
 from kvorum.client.locks.observed_versions import ObservedVersions
 from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.results import NOT_PICKLABLE
+from kvorum.client.runtime.turns import Signal
+from kvorum.errors import Overloaded
 from kvorum.model.cluster.regions import view_of
 from kvorum.operating_system import elapsed_us
 from kvorum.overrides import override
@@ -23,8 +27,14 @@ if TYPE_CHECKING:
 
     from kvorum.client.core.routing import Routes
     from kvorum.client.core.session import ClientSession
+    from kvorum.client.runtime.turns import Turns
     from kvorum.model.cluster.topology import Topology
     from kvorum.wire.messages import Message
+
+FEED_STARTS_TOO_SLOWLY: Final = (
+    "the request was not sent, because it must follow the start of a change feed of this client, "
+    "which took the whole timeout. Try again, or raise timeout_seconds"
+)
 
 
 class BaseRuntime(ABC):
@@ -44,7 +54,9 @@ class BaseRuntime(ABC):
         # The latest lease of each lock, by table and name. Its renewal keeps a held lease alive.
         self.lock_leases: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
         # For each set, the asyncio calls that have not sent their change yet, in order.
-        self.unsent_set_changes: dict[tuple[str, bytes, bytes], list[object]] = {}
+        self.unsent_set_changes: WeakValueDictionary[tuple[str, bytes, bytes], Turns] = (
+            WeakValueDictionary()
+        )
 
     @abstractmethod
     def session(self) -> ClientSession:
@@ -103,8 +115,24 @@ class Pauses(BaseRuntime):
         """Pause like ``idle``, but return as soon as ``stopped`` is set."""
         stopped.wait(duration / 1_000_000)
 
-    def _wait_for_feeds(self) -> None:
-        """Do nothing, because ``changes()`` returns only when the feed has started."""
+    def wait_for(self, signal: Signal, duration: int | None) -> None:
+        """Wait until another thread sets the signal, but for at most ``duration``."""
+        # Unlike an Event, a plain lock can be used by a signal handler that interrupts this wait.
+        gate = threading.Lock()
+        gate.acquire()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # The gate is open already.
+                gate.release()
+
+        signal.wake = wake
+        if not signal.is_set:
+            seconds = -1 if duration is None else max(0, duration) / 1_000_000
+            gate.acquire(timeout=min(seconds, threading.TIMEOUT_MAX))
+
+    def _wait_for_feeds(self, timeout_us: int) -> int:
+        """Do not wait, because ``changes()`` returns only when the feed has started."""
+        return timeout_us
 
 
 class AsyncPauses(BaseRuntime):
@@ -122,7 +150,34 @@ class AsyncPauses(BaseRuntime):
         """Sleep during background work. Unlike ``sleep``, this does not advance simulated time."""
         await self.sleep(duration)
 
-    async def _wait_for_feeds(self) -> None:
+    async def wait_for(self, signal: Signal, duration: int | None) -> None:
+        """Wait until another task sets the signal, but for at most ``duration``."""
         import asyncio
 
-        await asyncio.wait(list(self.starting_feeds))
+        if signal.is_set:
+            return
+        loop = asyncio.get_running_loop()
+        woken: asyncio.Future[None] = loop.create_future()
+
+        def wake() -> None:
+            if not woken.done():
+                woken.set_result(None)
+
+        signal.wake = wake
+        timer = None if duration is None else loop.call_later(duration / 1_000_000, wake)
+        try:
+            await woken
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    async def _wait_for_feeds(self, timeout_us: int) -> int:
+        """Wait for the change feeds that are starting, and return what is left of a timeout."""
+        deadline = self.now() + timeout_us
+        for task in list(self.starting_feeds):
+            started = Signal()
+            task.add_done_callback(started.set)
+            await self.wait_for(started, deadline - self.now())
+            if not started.is_set or self.now() >= deadline:
+                raise Overloaded(FEED_STARTS_TOO_SLOWLY)
+        return max(1, deadline - self.now())

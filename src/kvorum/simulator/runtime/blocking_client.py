@@ -9,6 +9,7 @@ from typing import Any
 from kvorum.client.core.session import ClientSession
 from kvorum.client.ops.requests import Call, Put
 from kvorum.client.runtime.interface import Runtime
+from kvorum.client.runtime.turns import Signal
 from kvorum.client.sync_client import Client
 from kvorum.overrides import override
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
@@ -58,6 +59,15 @@ class KillableRuntime(Runtime):
     @override
     def sleep(self, duration: int) -> None:
         self._schedule.run_until(min(self._schedule.now + duration, self._killed_at))
+        if self._schedule.now >= self._killed_at:
+            raise ClientKilled
+
+    @override
+    def wait_for(self, signal: Signal, duration: int | None) -> None:
+        if signal.is_set:
+            return
+        end = self._killed_at if duration is None else self._schedule.now + max(0, duration)
+        self._schedule.run_until(min(end, self._killed_at), lambda: signal.is_set)
         if self._schedule.now >= self._killed_at:
             raise ClientKilled
 

@@ -7,6 +7,7 @@ from typing import Any
 from kvorum.client.core.session import ClientSession
 from kvorum.client.ops.requests import Put
 from kvorum.client.runtime.async_interface import AsyncRuntime
+from kvorum.client.runtime.turns import Signal
 from kvorum.overrides import override
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 
@@ -75,6 +76,16 @@ class CoroutineClient(AsyncRuntime):
         end = self._schedule.now + duration
         self._schedule.at(end, self._resume)
         while self._schedule.now < end:
+            await _suspend()
+
+    @override
+    async def wait_for(self, signal: Signal, duration: int | None) -> None:
+        schedule = self._schedule
+        end = None if duration is None else schedule.now + max(0, duration)
+        signal.wake = lambda: schedule.after(0, self._resume)
+        if end is not None and not signal.is_set:
+            schedule.at(end, self._resume)
+        while not signal.is_set and (end is None or schedule.now < end):
             await _suspend()
 
     @override
