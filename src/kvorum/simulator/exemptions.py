@@ -10,7 +10,7 @@ A condition in a checker needs no entry if it only states what the guarantee is.
 apart, ask whether a user who saw the accepted result would be worse off than on a healthy cluster
 with the same settings. A read with ``r + w <= n`` may miss a write on a healthy cluster too, so
 that condition defines the guarantee. A read that misses a write because of a fault needs an entry.
-Neither needs a check that is skipped because the checker cannot observe the facts.
+A check that is skipped because the checker cannot observe the facts needs no entry either.
 
 An exemption is as narrow as its cause. For example, restoring a disk image excuses only the atomic
 keys of that node's partitions, and not their history before the restore. A request that fails

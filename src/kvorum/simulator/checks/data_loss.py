@@ -81,7 +81,11 @@ class DataLoss:
                 damaged[place] = machine.region
         regions = list(damaged.values())
         most = max(map(regions.count, regions), default=0)
-        return Exemption.LOST_REPLICAS.when(most > self._world.plan.n // 2)
+        if most <= world.plan.n // 2:
+            return None
+        if world.plan.placed_by_node and world.servers.count(damaged) <= world.plan.n // 2:
+            return Exemption.OLDER_PLACEMENT
+        return Exemption.LOST_REPLICAS
 
     def of_atomic_key(self, key: bytes, before: int = FOREVER) -> Exemption | None:
         return self.of_log(self._world.ring.partition_of_engine_key(key), key, before)
