@@ -15,6 +15,7 @@ from tests.support.processes.cluster import RunningCluster, shared_cluster
 # Files that are not marked ``long``, so that they run for every change.
 QUICK = {
     "test_api_model.py",
+    "test_data_editors.py",
     "test_internal_errors.py",
     "test_restarts.py",
     "test_rights.py",

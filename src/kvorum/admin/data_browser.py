@@ -1,11 +1,11 @@
-"""Request handlers for the data browser: list keys and records, delete, and change elements.
+"""Request handlers for the data browser: list keys and records, and delete them.
 
 Keys are returned in pages, with a cursor for the next page. Long values are truncated, because the
 browser is meant for inspecting data and not for downloading it.
 """
 
 from collections import Counter
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
@@ -22,7 +22,7 @@ from kvorum.admin.schemas import Encoding, Key, Request, TableName, decoded, jso
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record, make_keys_request
-from kvorum.client.results import Stored, oldest_first
+from kvorum.client.results import oldest_first
 from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.openapi_schemas import Bytes, bytes_document, documented
@@ -72,7 +72,7 @@ class BrowsedRecord(msgspec.Struct, forbid_unknown_fields=True):
     values: list[BrowsedValue]
     # True for a set, map or counter, which is shown as one value and edited by element.
     merges: bool
-    # True for records of a DynamoDB table, which only the DynamoDB API may change.
+    # True for records of a DynamoDB table, which cannot be written or deleted as plain values.
     read_only: bool = False
     # The attributes of a DynamoDB item, with the key attributes first.
     attributes: list[Attribute] = []
@@ -93,20 +93,6 @@ class DeleteWish(msgspec.Struct, forbid_unknown_fields=True):
     table: TableName
     key: Key
     context: Annotated[str, documented(minLength=1)]
-    sort_key: str = ""
-    encoding: Encoding = "text"
-
-
-class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of ``POST /api/elements``: a map, set or counter before and after an edit.
-
-    Only the differences are written, so concurrent changes by other clients are preserved.
-    """
-
-    table: TableName
-    key: Key
-    before: dict[str, Any] | list[Any] | int
-    after: dict[str, Any] | list[Any] | int
     sort_key: str = ""
     encoding: Encoding = "text"
 
@@ -171,50 +157,6 @@ async def delete(api: "Api", request: Request) -> HttpResponse:
     return json_response(stored_document(body.key, stored, client.topology))
 
 
-async def change(api: "Api", request: Request) -> HttpResponse:
-    """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
-    body: ChangeWish = request.body
-    client = await api.cluster.client(request.credentials)
-    full_key = (
-        decoded(body.key, body.encoding, "key"),
-        decoded(body.sort_key, body.encoding, "sort_key"),
-    )
-    before, after = body.before, body.after
-    if isinstance(before, int) and isinstance(after, int):
-        stored = await client.counters(body.table)[full_key].add(after - before)
-        return json_response(stored_document(body.key, stored, client.topology))
-    found = await client.table(body.table).get(full_key[0], sort_key=full_key[1])
-    if any(sibling.content_type for sibling in found.siblings if sibling.value is not None):
-        raise BadRequest(
-            "this key's elements are not JSON, so they cannot be edited here; change them with "
-            "the application that wrote them"
-        )
-    changed: Stored[Any] | None = None
-    if isinstance(before, dict) and isinstance(after, dict):
-        fields = dict(_without([*after.items()], [*before.items()]))
-        changed = await client.maps(body.table)[full_key].change(
-            fields, before.keys() - after.keys()
-        )
-    elif isinstance(before, list) and isinstance(after, list):
-        added, removed = _without(after, before), _without(before, after)
-        changed = await client.sets(body.table)[full_key].change(added, removed)
-    else:
-        raise BadRequest(
-            "the fields `before` and `after` must have the same type: JSON objects for a map, "
-            "arrays for a set, or integers for a counter"
-        )
-    if changed is None:
-        raise BadRequest("nothing was changed, because `before` and `after` are equal")
-    return json_response(stored_document(body.key, changed, client.topology))
-
-
-def _without(elements: list[Any], others: list[Any]) -> list[Any]:
-    """Return the elements that are not in ``others``, comparing their JSON encodings."""
-    # Compare the JSON encodings, because Python itself considers 1 and True equal.
-    encoded_others = dict.fromkeys(map(msgspec.json.encode, others))
-    return [element for element in elements if msgspec.json.encode(element) not in encoded_others]
-
-
 def _decode_cursor(after: str) -> bytes:
     try:
         return from_base64url(after.encode())
@@ -247,7 +189,7 @@ def _record_document(
         (version, version.value) for version in oldest_first(found) if version.value is not None
     ]
     merges = resolution >= Resolution.SET
-    if merges and versions:
+    if versions and resolution in (Resolution.SET, Resolution.MAP):
         versions = [(versions[-1][0], msgspec.json.encode(document_of(found)))]
     return BrowsedRecord(
         bytes_document(record.sort_key),

@@ -4,9 +4,8 @@ import asyncio
 from functools import partial
 from io import BytesIO
 from time import perf_counter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import msgspec
 from prometheus_client.exposition import choose_encoder
 
 from kvorum.admin import item_browser
@@ -20,9 +19,7 @@ from kvorum.admin.consumer_status import (
 from kvorum.admin.explain import explain_document
 from kvorum.admin.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
 from kvorum.admin.json_views import (
-    context_from_text,
     found_document,
-    stored_document,
     table_document,
 )
 from kvorum.admin.metrics import begin_scrape
@@ -34,30 +31,27 @@ from kvorum.admin.schemas import (
     NUMBER_MAX,
     Health,
     Live,
-    PutWish,
     Ready,
     Request,
     answer_of,
-    decoded,
+    check_shown_size,
     json_response,
+    requested_key,
 )
 from kvorum.admin.status import status_document
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
-from kvorum.errors import BadContext, TooLarge
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.query_string import int_parameter
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, DEFAULT_TABLE, LEASES, LEGACY_CONSUMERS
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, LEGACY_CONSUMERS
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import WRITE, Condition
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
 from kvorum.server.process import RunningNode
 
-# The largest value that is returned. The admin port is not meant for downloads.
-SHOWN_BYTES_MAX: Final = 256 << 10
 # The longest measurement of the busiest keys. It continues if the HTTP client disconnects.
 TOP_SECONDS_MAX: Final = 5
 SCRAPE_STEP_SECONDS: Final = 0.001  # A scrape lets other work run after this time.
@@ -182,6 +176,11 @@ class Api:
     async def topology(self, request: Request) -> HttpResponse:
         return json_response(topology_document(self._node.driver.node.ring.topology))
 
+    @property
+    def cluster_time_us(self) -> int:
+        """The Unix time by which this node decides whether a value has expired."""
+        return self._node.driver.node.clocks.wall
+
     def resolution_of(self, table: str) -> Resolution:
         """Return a table's conflict resolution, or ``SIBLINGS`` if the table does not exist."""
         settings = self._node.driver.node.registry.by_name(table)
@@ -216,63 +215,14 @@ class Api:
         return json_response(measurement.report(client.topology))
 
     async def explain(self, request: Request) -> HttpResponse:
-        requested = _requested_key(request)
+        requested = requested_key(request)
         client = await self.cluster.client(request.credentials)
         answer = await client.explain(requested.table, requested.key, sort_key=requested.sort_key)
         return json_response(explain_document(requested.shown, client.topology, answer))
 
     async def key(self, request: Request) -> HttpResponse:
-        requested = _requested_key(request)
+        requested = requested_key(request)
         client = await self.cluster.client(request.credentials)
         found = await client.table(requested.table).get(requested.key, sort_key=requested.sort_key)
-        longest = max(map(len, found.values), default=0)
-        if longest > SHOWN_BYTES_MAX:
-            raise TooLarge(
-                f"a value of this key has {longest} bytes, but the admin port shows at most "
-                f"{SHOWN_BYTES_MAX}; read it with `kvorum get`"
-            )
+        check_shown_size(max(map(len, found.values), default=0))
         return json_response(found_document(requested.shown, found, client.topology))
-
-    async def put_key(self, request: Request) -> HttpResponse:
-        body: PutWish = request.body
-        client = await self.cluster.client(request.credentials)
-        stored = await client.table(body.table).put(
-            decoded(body.key, body.key_encoding, "key"),
-            decoded(body.value, body.value_encoding, "value"),
-            context=_context_of(body),
-            sort_key=decoded(body.sort_key, body.key_encoding, "sort_key"),
-            content_type=body.content_type,
-            ttl_seconds=body.ttl_seconds,
-        )
-        return json_response(stored_document(body.key, stored, client.topology))
-
-
-def _context_of(body: PutWish) -> bytes | None:
-    if body.context is msgspec.UNSET:
-        return None
-    if not body.context:
-        raise BadContext(
-            "the context is empty; send the context that a read of this key returned, or "
-            "omit it to write without a context"
-        )
-    return context_from_text(body.context)
-
-
-class _RequestedKey(NamedTuple):
-    """The key that a request's query parameters specify."""
-
-    table: str
-    key: bytes
-    sort_key: bytes
-    shown: str  # The key as it appeared in the query.
-
-
-def _requested_key(request: Request) -> _RequestedKey:
-    query = request.query
-    encoding = query.get("encoding", "text")
-    return _RequestedKey(
-        query.get("table", DEFAULT_TABLE),
-        decoded(query["key"], encoding, "key"),
-        decoded(query.get("sort_key", ""), encoding, "sort_key"),
-        query["key"],
-    )

@@ -1,4 +1,4 @@
-"""Reads DynamoDB tables for the data page, which shows their items and cannot change them."""
+"""Reads DynamoDB tables for the data page. ``item_editor.py`` changes their items."""
 
 from dataclasses import replace
 from itertools import groupby

@@ -14,11 +14,9 @@ import msgspec
 from kvorum.admin.consumer_status import Consumer
 from kvorum.admin.data_browser import (
     RECORDS_MAX,
-    ChangeWish,
     DeleteWish,
     Keys,
     Records,
-    change,
     delete,
     show_keys,
     show_records,
@@ -26,8 +24,10 @@ from kvorum.admin.data_browser import (
 from kvorum.admin.explain import Explained
 from kvorum.admin.handlers import TOP_SECONDS_MAX, Api
 from kvorum.admin.hot_keys import KEYS_MAX, Top
+from kvorum.admin.item_editor import ItemChanged, ItemWish, change_item
 from kvorum.admin.json_views import Found, Stored, Table
 from kvorum.admin.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
+from kvorum.admin.record_editor import ChangeWish, Editable, change_elements, open_record, put_value
 from kvorum.admin.repair_status import Repairs
 from kvorum.admin.request_history import History
 from kvorum.admin.schemas import (
@@ -324,15 +324,38 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             acts_as_user=True,
         )
     },
+    "/api/editable": {
+        "GET": AdminOperation(
+            "editable",
+            "Read a record in the form that an edit needs",
+            Editable,
+            open_record,
+            _ONE_KEY,
+            _READ_ERRORS,
+            acts_as_user=True,
+        )
+    },
     "/api/elements": {
         "POST": AdminOperation(
             "change",
             "Change the elements of a map, set or counter",
             Stored,
-            change,
+            change_elements,
             (),
             _WRITE_ERRORS,
             ChangeWish,
+            acts_as_user=True,
+        )
+    },
+    "/api/item": {
+        "POST": AdminOperation(
+            "change_item",
+            "Change the attributes of a DynamoDB item",
+            ItemChanged,
+            change_item,
+            (),
+            _WRITE_ERRORS,
+            ItemWish,
             acts_as_user=True,
         )
     },
@@ -344,7 +367,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             "put_key",
             "Write a value, replacing the versions that an earlier read returned",
             Stored,
-            Api.put_key,
+            put_value,
             (),
             _WRITE_ERRORS,
             PutWish,

@@ -6,18 +6,20 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from kvorum.errors import FAILURES, BadRequest, KvorumError, Throttled, code_of
+from kvorum.errors import FAILURES, BadRequest, KvorumError, Throttled, TooLarge, code_of
 from kvorum.http.errors import HttpProblem, error_headers
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import Headers, may_be_json
 from kvorum.http.openapi_schemas import Yes, documented
 from kvorum.model.table_options import LONGEST_TTL_SECONDS
-from kvorum.model.tables import TABLE_NAME
+from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
 from kvorum.text_encoding import as_utf8
 
 JSON: Final = "application/json"
 HTML: Final = "text/html; charset=utf-8"
 ENCODINGS: Final = ("text", "hex", "base64")
+# The largest value that is returned. The admin port is not meant for downloads.
+SHOWN_BYTES_MAX: Final = 256 << 10
 # Enough for a put of the largest value that the page shows, encoded as base64.
 BODY_BYTES_MAX: Final = 512 << 10
 
@@ -93,6 +95,37 @@ class PutWish(msgspec.Struct, forbid_unknown_fields=True):
     value_encoding: Encoding = "text"
     content_type: str = ""
     ttl_seconds: Lifetime | None = None  # None selects the table's default.
+    # Instead of ``ttl_seconds``: the Unix time of the expiry in microseconds, or 0 for never.
+    expiry_us: int | msgspec.UnsetType = msgspec.UNSET
+
+
+class RequestedKey(NamedTuple):
+    """The key that a request's query parameters specify."""
+
+    table: str
+    key: bytes
+    sort_key: bytes
+    shown: str  # The key as it appeared in the query.
+
+
+def requested_key(request: Request) -> RequestedKey:
+    query = request.query
+    encoding = query.get("encoding", "text")
+    return RequestedKey(
+        query.get("table", DEFAULT_TABLE),
+        decoded(query["key"], encoding, "key"),
+        decoded(query.get("sort_key", ""), encoding, "sort_key"),
+        query["key"],
+    )
+
+
+def check_shown_size(size: int) -> None:
+    """Raise ``TooLarge`` if a value of this size is too large for a response."""
+    if size > SHOWN_BYTES_MAX:
+        raise TooLarge(
+            f"a value of this key has {size} bytes, but the admin port shows at most "
+            f"{SHOWN_BYTES_MAX}; read it with `kvorum get`"
+        )
 
 
 def answer_of(kind: str, body: bytes, status: int = 200) -> HttpResponse:

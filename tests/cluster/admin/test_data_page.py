@@ -160,6 +160,7 @@ def test_write_with_unknown_outcome_is_not_reported_as_failed(cluster: RunningCl
             client.table("default").put("cart in doubt", b"book")
         open_key(browser, cluster, "cart in doubt")
         open_editor(browser, "Edit")
+        browser.find(".editor textarea").send_keys(" and pen")
         for error, message in (
             (OutcomeUnknown("1 of w=2 nodes", b"id"), "may or may not"),
             (QuorumNotMet("1 of 2 owners is available"), "not applied: 1 of 2"),

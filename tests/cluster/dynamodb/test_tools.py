@@ -414,7 +414,7 @@ def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, termina
 
 
 @requires("chromium")
-def test_admin_page_shows_dynamodb_items_as_read_only(nodes, api):
+def test_admin_page_shows_dynamodb_items_in_a_grid(nodes, api):
     name = create(api)
     # The second item is too large to be returned as raw JSON.
     large = {"note": {"S": "<b>" + "x" * 5000}, "tags": {"L": [{"N": "1"}, {"S": "vip"}]}}

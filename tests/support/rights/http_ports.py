@@ -3,6 +3,7 @@
 import json
 from contextlib import suppress
 from urllib.parse import quote
+from uuid import uuid4
 
 from kvorum.admin import routes as admin_routes
 from kvorum.rest import routes, url_parsing
@@ -82,6 +83,13 @@ def _counter(root, table):
     return table.name
 
 
+def _item_edit(table, given):
+    """Return an edit that adds a new attribute to the item "k"."""
+    item = {"id": {"S": "k"}, "at": {"S": "1"}}
+    edited = item | {uuid4().hex: {"N": "1"}}
+    return {"table": table.name, "before": json.dumps(item), "after": json.dumps(edited)}
+
+
 def _batch(**operation):
     return {"requests": [operation]}
 
@@ -124,6 +132,13 @@ _CASES = [
     *(_route(f"admin GET /api/{path}", Need.MONITOR) for path in MONITORING_API.split()),
     _route("admin GET /api/top", Need.CLUSTER, "/api/top?seconds=1"),
     _route("admin GET /api/key", Need.READ, "/api/key" + ONE_KEY),
+    _route("admin GET /api/editable", Need.READ, "/api/editable" + ONE_KEY),
+    _route(
+        "admin GET /api/editable (item)",
+        Need.READ,
+        "/api/editable" + ONE_KEY + "&sort_key=1",
+        **DYNAMODB,
+    ),
     _route("admin GET /api/explain", Need.READ, "/api/explain" + ONE_KEY),
     _route("admin GET /api/records", Need.READ, "/api/records" + ONE_KEY),
     _route("admin GET /api/records (items)", Need.READ, "/api/records" + ONE_KEY, **DYNAMODB),
@@ -148,5 +163,6 @@ _CASES = [
         body=lambda t, name: {"table": name, "key": "w", "before": 0, "after": 1},
         given=_counter,
     ),
+    _route("admin POST /api/item", Need.WRITE, body=_item_edit, **DYNAMODB),
 ]
 CASES = {name: case for cases in _CASES for name, case in cases.items()}

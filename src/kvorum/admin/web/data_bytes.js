@@ -32,5 +32,29 @@ function formatValue(value) {
   }
 }
 
-/* Returns the seconds from now until a time from the API, and at least 1. */
-const secondsUntil = time => Math.max(1, Math.round((Date.parse(time.replace(" ", "T")) - Date.now()) / 1000));
+/* The ways in which an editor can show a value. A text area turns every CR and CRLF into LF, so
+   text with a carriage return needs an encoding of its own. `show` converts a value from the API
+   for the text area, and `read` converts it back into the API's encoding `sentAs`. */
+const unchanged = text => text;
+const VALUE_ENCODINGS = {
+  "text": { sentAs: "text", show: unchanged, read: unchanged },
+  "text with CRLF line ends": { sentAs: "text", show: unchanged, read: text => text.replaceAll("\n", "\r\n") },
+  "text with \\r and \\\\ escaped": {
+    sentAs: "text",
+    show: text => text.replace(/[\\\r]/g, found => found === "\r" ? "\\r" : "\\\\"),
+    read: text => text.replace(/\\[\\r]/g, found => found === "\\r" ? "\r" : "\\"),
+  },
+  "hex": { sentAs: "hex", show: unchanged, read: unchanged },
+  "base64": { sentAs: "base64", show: unchanged, read: unchanged },
+};
+
+/* Returns the name of the first encoding in which a value passes through a text area unchanged. */
+function losslessEncoding(value) {
+  if (!("text" in value)) return "base64";
+  const survives = ({ show, read }) => read(show(value.text).replace(/\r\n?/g, "\n")) === value.text;
+  return Object.keys(VALUE_ENCODINGS).find(name => survives(VALUE_ENCODINGS[name]));
+}
+
+/* Return the seconds from now until a Unix time or a time from the API, and at least 1. */
+const secondsUntilUnixMs = time => Math.max(1, Math.round((time - Date.now()) / 1000));
+const secondsUntil = time => secondsUntilUnixMs(Date.parse(time.replace(" ", "T")));

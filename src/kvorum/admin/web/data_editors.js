@@ -1,7 +1,7 @@
 "use strict";
-/* Edits and deletes records of native tables. See data_records.js for the `view` argument. */
+/* Edits records and DynamoDB items, and deletes records. See data_records.js for the `view` argument. */
 
-const EMPTY_CRDTS = { map: {}, set: [], counter: 0 };
+const CRDT_TYPES = ["map", "set", "counter"];
 
 function labelled(text, field) {
   const label = element("label", "", text);
@@ -9,8 +9,9 @@ function labelled(text, field) {
   return label;
 }
 
-/* Opens an editor in the record's panel. `save` sends the write when the form is submitted. */
-function openEditor(view, { label, textarea, fields = [], saveLabel = "Save", save }) {
+/* Opens an editor in the record's panel. When the form is submitted, `save` sends the write, unless
+   `isEdited` returns false. `reload` then shows the result. */
+function openEditor(view, { label, textarea, fields = [], saveLabel = "Save", isEdited, save, reload = reloadRecord }) {
   const close = () => view.panel.replaceChildren();
   const saveButton = element("button", "main", saveLabel);
   const form = element("form", "editor");
@@ -22,18 +23,22 @@ function openEditor(view, { label, textarea, fields = [], saveLabel = "Save", sa
   form.addEventListener("submit", event => {
     event.preventDefault();
     reportErrors(async () => {
-      saveButton.disabled = true;
-      try {
-        const { acks } = await save();
-        const nodes = acks.map(ack => `${ack.node} (${ack.level})`);
-        setText($("records-status"), `Saved. Acknowledged by ${nodes.join(", ")}.`);
-      } finally {
-        saveButton.disabled = false;
+      if (!isEdited()) {
+        setText($("records-status"), "Nothing was changed, so nothing was written.");
+        return close();
       }
-      await reloadRecord(view);
+      saveButton.disabled = true;
+      const { acks } = await save().finally(() => { saveButton.disabled = false; });
+      const nodes = acks?.map(ack => `${ack.node} (${ack.level})`).join(", ");
+      try {
+        await reload(view);
+      } finally {
+        setText($("records-status"), nodes ? `Saved. Acknowledged by ${nodes}.` : "Saved.");
+      }
     });
   });
   textarea.spellcheck = false;
+  setText($("records-status"), "");
   view.panel.replaceChildren(form);
   textarea.focus();
   return form;
@@ -56,25 +61,33 @@ async function sendWrite(path, body) {
    exactly the values that the user saw, and keeps any that other clients write in the meantime. */
 async function editValue(view) {
   const query = recordQuery(view);
-  const { values, siblings, context } = await request("api/key", { query });
-  const versions = siblings.filter(sibling => !sibling.deleted);
+  const { values, context } = await request("api/editable", { query });
 
   const textarea = element("textarea");
   const encoding = element("select");
-  encoding.append(...["text", "hex", "base64"].map(name => new Option(name)));
-  const ttl = Object.assign(element("input"), { type: "number", min: 1, placeholder: "table default" });
-  let contentType = "";
+  encoding.append(...Object.keys(VALUE_ENCODINGS).map(name => new Option(name)));
+  const placeholder = values.length ? "never expires" : "table default";
+  const ttl = Object.assign(element("input"), { type: "number", min: 1, placeholder });
+  // The value that is being edited, and what the fields showed for it.
+  let original, shown;
+  const show = value => {
+    encoding.value = losslessEncoding(value);
+    textarea.value = VALUE_ENCODINGS[encoding.value].show(value.text ?? value.base64);
+  };
   const loadValue = index => {
-    const value = values[index] ?? { text: "" };
-    const version = versions[index];
-    textarea.value = value.text ?? value.base64;
-    encoding.value = "text" in value ? "text" : "base64";
-    ttl.value = version?.expires_at ? secondsUntil(version.expires_at) : "";
-    contentType = version?.content_type ?? "";
+    original = values[index] ?? { value: { text: "" }, content_type: "" };
+    show(original.value);
+    ttl.value = original.expiry_us ? secondsUntilUnixMs(original.expiry_us / 1000) : "";
+    shown = { text: textarea.value, encoding: encoding.value, ttl: ttl.value };
   };
   const combineLines = () => {
-    textarea.value = [...new Set(values.flatMap(value => (value.text ?? "").split("\n")))].join("\n");
-    encoding.value = "text";
+    const lines = values.flatMap(({ value }) => value.text.split(/\r?\n/));
+    const lineEnd = values.some(({ value }) => value.text.includes("\r\n")) ? "\r\n" : "\n";
+    show({ text: [...new Set(lines)].join(lineEnd) });
+  };
+  const lifetime = () => {
+    if (ttl.value === shown.ttl) return { expiry_us: original.expiry_us };
+    return ttl.value ? { ttl_seconds: Number(ttl.value) } : { expiry_us: 0 };
   };
   loadValue(values.length - 1);
 
@@ -83,39 +96,57 @@ async function editValue(view) {
     textarea,
     fields: [labelled("Encoding", encoding), labelled("Time to live in seconds", ttl)],
     saveLabel: values.length > 1 ? `Replace ${values.length} siblings` : "Save",
+    isEdited: () => values.length !== 1 ||
+      textarea.value !== shown.text || encoding.value !== shown.encoding || ttl.value !== shown.ttl,
     save: () => sendWrite("api/key", {
       table: query.table,
       key: query.key,
       sort_key: query.sort_key,
       key_encoding: "base64",
-      value: textarea.value,
-      value_encoding: encoding.value,
+      value: VALUE_ENCODINGS[encoding.value].read(textarea.value),
+      value_encoding: VALUE_ENCODINGS[encoding.value].sentAs,
       context,
-      content_type: contentType,
-      ttl_seconds: ttl.value ? Number(ttl.value) : null,
+      content_type: original.content_type,
+      ...lifetime(),
     }),
   });
   if (values.length > 1) {
     const choices = element("div", "row");
     choices.append(...values.map((_, index) => button(`Use value ${index + 1}`, () => loadValue(index))));
-    choices.append(button("Combine the lines of all values", combineLines));
+    if (values.every(({ value }) => "text" in value)) {
+      choices.append(button("Combine the lines of all values", combineLines));
+    }
     form.prepend(choices);
   }
 }
 
 /* Edits a map, set or counter as JSON. The node applies only the difference between the old and
-   the new JSON, so that concurrent changes by other clients are kept. */
+   the new JSON, so that concurrent changes by other clients are kept. The page never parses the
+   JSON, because JavaScript would round large numbers. */
 async function editCrdt(view) {
   const query = recordQuery(view);
-  const type = view.table.resolution;
-  const { elements = EMPTY_CRDTS[type] } = await request("api/key", { query });
-  const before = type === "counter" ? [elements].flat()[0] ?? 0 : elements;
+  const { text: before } = await request("api/editable", { query });
   const textarea = element("textarea");
-  textarea.value = JSON.stringify(before, null, 2);
+  textarea.value = before;
   openEditor(view, {
-    label: `The ${type} as JSON`,
+    label: `The ${view.table.resolution} as JSON`,
     textarea,
-    save: () => sendWrite("api/elements", { ...query, before, after: JSON.parse(textarea.value) }),
+    isEdited: () => textarea.value !== before,
+    save: () => sendWrite("api/elements", { ...query, before, after: textarea.value }),
+  });
+}
+
+/* Edits an item as DynamoDB JSON. The node writes only the attributes that have changed. */
+async function editItem(view) {
+  const { text: before } = await request("api/editable", { query: recordQuery(view) });
+  const textarea = element("textarea");
+  textarea.value = before;
+  openEditor(view, {
+    label: "The item as DynamoDB JSON",
+    textarea,
+    isEdited: () => textarea.value !== before,
+    save: () => sendWrite("api/item", { table: view.table.name, before, after: textarea.value }),
+    reload: () => loadRecords({ append: false }),
   });
 }
 

@@ -46,7 +46,7 @@ function createRecordItem(table, key, record) {
   const actionButton = (text, action) => button(text, () => reportErrors(() => action(view)));
   const editLabel = values.length > 1 ? "Merge" : values.length ? "Edit" : "Add a value";
   const buttons = item.appendChild(element("div", "row"));
-  buttons.append(actionButton(editLabel, table.resolution in EMPTY_CRDTS ? editCrdt : editValue));
+  buttons.append(actionButton(editLabel, CRDT_TYPES.includes(table.resolution) ? editCrdt : editValue));
   buttons.append(actionButton("Show replicas", showReplicas));
   if (values.length) buttons.append(actionButton("Delete…", deleteRecord));
   item.append(view.panel);
