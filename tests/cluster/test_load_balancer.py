@@ -1,25 +1,22 @@
 """A rolling restart and a frozen node behind a real HAProxy, with clients that never retry."""
 
 import ssl
-import subprocess
 import threading
 from base64 import b64encode
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPSConnection
-from pathlib import Path
-from socket import create_server
 
 import pytest
 
 from kvorum.client.net.credentials import pem_of, read_connection_config
 from kvorum.server.tls.certificates import issue, new_cluster
 from tests.support.processes.cluster import running_cluster
+from tests.support.processes.haproxy import haproxy
 from tests.support.requirements import HAPROXY, NEWEST_HAPROXY, requires
 from tests.support.waiting import wait_until
 
-CONFIGURATION = Path(__file__).parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 TABLES = ("siblings", "lww", "atomic")
 BOTH_VERSIONS = pytest.mark.parametrize(
     "program",
@@ -28,28 +25,6 @@ BOTH_VERSIONS = pytest.mark.parametrize(
         pytest.param(NEWEST_HAPROXY, id="newest", marks=requires("newest-haproxy")),
     ],
 )
-
-
-@contextmanager
-def haproxy(program, cluster, folder, check_timeout="30s"):
-    """Run the shipped configuration with the cluster's addresses, and yield its port."""
-    with create_server(("127.0.0.1", 0)) as listening:
-        text = CONFIGURATION.read_text()
-        # The interval also limits a check's TLS handshake, which takes longer on a busy machine.
-        if not cluster.secure:
-            text = text.replace("inter 2s", "inter 200ms")
-        text = text.replace("10.0.0.100:7480", f"fd@{listening.fileno()}")
-        text = text[: text.index("    server m1-1")] + f"    timeout check {check_timeout}\n"
-        for name, node in cluster.processes.items():
-            text += f"    server {name} {node.http} port {node.admin.port}\n"
-        (folder / "haproxy.cfg").write_text(text)
-        command = [program, "-db", "-n", "100", "-f", folder / "haproxy.cfg"]
-        variables = {"KVORUM_TLS": str(folder)} if cluster.secure else {}
-        with subprocess.Popen(command, env=variables, pass_fds=[listening.fileno()]) as process:
-            try:
-                yield listening.getsockname()[1]
-            finally:
-                process.kill()
 
 
 @pytest.mark.long

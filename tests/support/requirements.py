@@ -27,6 +27,7 @@ CONDA_PYTHON = (
     os.environ.get("KVORUM_TEST_CONDA_PYTHON", "/opt/kvorum-conda-python") + "/bin/python"
 )
 KUBERNETES_PROGRAMS = os.environ.get("KVORUM_TEST_KUBERNETES", "/opt/kvorum-kubernetes") + "/bin"
+EVENTSOURCE = os.environ.get("KVORUM_TEST_NODE", "/opt/kvorum-node") + "/node_modules/eventsource"
 # The variable with the folder of the running control plane (see ``tests/support/kubernetes``).
 KUBERNETES_STATE = "KVORUM_TEST_CONTROL_PLANE"
 
@@ -130,6 +131,8 @@ CHECKS: dict[str, Check] = {
     "fuse": _runs("pkg-config fuse3", "test -w /dev/fuse"),
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
+    "node": _runs("node --version"),
+    "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
     "mariadb": _check_mariadb,
     "haproxy": lambda: _try(HAPROXY, "-v"),
     "newest-haproxy": lambda: _try(NEWEST_HAPROXY, "-v"),

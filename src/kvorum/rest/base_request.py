@@ -1,10 +1,10 @@
-"""The base class of all REST requests that are passed on to the node."""
+"""The base classes of the REST requests that are passed on to the node."""
 
 from abc import abstractmethod
 from typing import Any
 
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import HttpExchange, HttpResponse
+from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.http.headers import accepts_gzip
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access, Caller
@@ -124,3 +124,40 @@ class AdmittedRequest(NodeRequest):
     @abstractmethod
     def _on_timeout(self) -> None:
         """Respond with an error, because the node did not respond within the timeout."""
+
+
+class StreamedRequest(NodeRequest):
+    """A request that writes the body of a response with status 200 in parts."""
+
+    __slots__ = ("_has_head",)
+
+    def __init__(self, head: RequestHead) -> None:
+        super().__init__(head)
+        # True once the response headers are written. Later errors must be reported in the body.
+        self._has_head = False
+
+    def _write_head(self, fields: bytes) -> None:
+        if self.version_1_0:
+            # HTTP/1.0 has no chunked encoding, so closing the connection marks the end of the body.
+            self.close = True
+        else:
+            fields += b"Transfer-Encoding: chunked\r\n"
+        if self.close or self.api.closing:
+            self.close = True
+            fields += b"Connection: close\r\n"
+        self._has_head = True
+        self.connection.write(STATUS_LINES[200] + self.api.date_line() + fields + b"\r\n")
+
+    def _write_part(self, data: bytes, is_last: bool = False) -> None:
+        if not self.version_1_0:
+            data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
+            data += b"0\r\n\r\n" if is_last else b""
+        if data:
+            self.connection.write(data)
+
+    def _finish_stream(self) -> None:
+        # A node that has begun to stop in the meantime must not get another request.
+        self.close = self.close or self.api.closing
+        self.done = True
+        if not self.connection.advancing:
+            self.connection.advance()

@@ -12,10 +12,10 @@ import msgspec
 
 from kvorum.client.ops.requests import decode_failure
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import GZIP_LEVEL, STATUS_LINES
+from kvorum.http.exchange import GZIP_LEVEL
 from kvorum.http.query_string import int_parameter, parse_query
 from kvorum.overrides import override
-from kvorum.rest.base_request import NodeRequest
+from kvorum.rest.base_request import StreamedRequest
 from kvorum.rest.listing_sources import PARAMETERS, rows_of
 from kvorum.rest.response_schemas import Ending, Problem, Row, problem_document
 from kvorum.rest.responses import problem_code
@@ -39,12 +39,11 @@ FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
 GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib write the gzip format.
 
 
-class ListingRequest(NodeRequest):
+class ListingRequest(StreamedRequest):
     """A listing request. It writes its response to the connection page by page."""
 
     __slots__ = (
         "_after",
-        "_begun",
         "_compressor",
         "_limit",
         "_rows",
@@ -67,9 +66,6 @@ class ListingRequest(NodeRequest):
                 raise HttpProblem("bad_query", INVALID_CURSOR)
         self._compressor = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WINDOW) if self.gzip else None
         self._rows_written = 0
-        # True once the response headers are written. Later errors are reported inside the JSON
-        # document.
-        self._begun = False
         self._waiting = False  # True while the listing waits for the client to read more output.
 
     @override
@@ -78,8 +74,8 @@ class ListingRequest(NodeRequest):
         if self._after and not self._rows.resume_at(table, self._after):
             raise HttpProblem("bad_query", INVALID_CURSOR)
         if self.head_only:
-            self._write_head()
-            self._finish_listing()
+            self._write_head(self._fields())
+            self._finish_stream()
         else:
             self._send_next()
 
@@ -89,14 +85,14 @@ class ListingRequest(NodeRequest):
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
-        if self._begun:
+        if self._has_head:
             self._end(problem_document("throttled", decode_failure(frame[LENGTH_BYTES:])[1]))
         else:
             super().on_answer(number, frame)
 
     @override
     def on_message(self, message: Control) -> None:
-        if self._begun and isinstance(message, ControlRefused):
+        if self._has_head and isinstance(message, ControlRefused):
             self._end(problem_document(problem_code(message.code), message.text))
             return
         if not isinstance(message, KeysAnswer | RangeAnswer):
@@ -121,9 +117,8 @@ class ListingRequest(NodeRequest):
 
     def _write_rows(self, rows: list[Row]) -> None:
         parts: list[bytes] = []
-        if not self._begun:
-            self._begun = True
-            self._write_head()
+        if not self._has_head:
+            self._write_head(self._fields())
             parts.append(b'{"keys":[')
         for row in rows:
             parts.append(b",\n" if self._rows_written else b"\n")
@@ -131,30 +126,18 @@ class ListingRequest(NodeRequest):
             self._rows_written += 1
         self._write(b"".join(parts), False)
 
-    def _write_head(self) -> None:
+    def _fields(self) -> bytes:
         fields = FIELDS + b"Vary: Accept-Encoding\r\n"
         if self._compressor is not None:
             fields += b"Content-Encoding: gzip\r\n"
-        if self.version_1_0:
-            # HTTP/1.0 has no chunked encoding, so closing the connection marks the end of the body.
-            self.close = True
-        else:
-            fields += b"Transfer-Encoding: chunked\r\n"
-        if self.close or self.api.closing:
-            self.close = True
-            fields += b"Connection: close\r\n"
-        self.connection.write(STATUS_LINES[200] + self.api.date_line() + fields + b"\r\n")
+        return fields
 
     def _write(self, data: bytes, at_end: bool) -> None:
         compressor = self._compressor
         if compressor is not None:
             data = compressor.compress(data)
             data += compressor.flush() if at_end else compressor.flush(zlib.Z_SYNC_FLUSH)
-        if not self.version_1_0:
-            data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
-            data += b"0\r\n\r\n" if at_end else b""
-        if data:
-            self.connection.write(data)
+        self._write_part(data, at_end)
 
     def _end(self, problem: Problem | None) -> None:
         rows = self._rows
@@ -165,9 +148,4 @@ class ListingRequest(NodeRequest):
         if rows.flags & FALLBACK_READ:
             ending.fallback_read = True
         self._write(b"\n]," + msgspec.json.encode(ending)[1:] + b"\n", True)
-        self._finish_listing()
-
-    def _finish_listing(self) -> None:
-        self.done = True
-        if not self.connection.advancing:
-            self.connection.advance()
+        self._finish_stream()

@@ -30,7 +30,7 @@ from kvorum.model.users import AccessLevel
 from kvorum.protocol.request_handlers import ANY_USER, NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
 from kvorum.rest.batch import BatchRequest
-from kvorum.rest.change_stream import Changed, ChangeFeedRequest
+from kvorum.rest.change_stream import Changed, change_feed_request
 from kvorum.rest.crdt_updates import Change, KeyChange
 from kvorum.rest.keys import KeyGet, KeyPut
 from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, ListingRequest
@@ -290,7 +290,9 @@ _FOUND: Final[Document] = {
 _FEED_DESCRIPTION: Final = (
     "A stream of events. The data of each change event is a `Changed` document. An event named "
     "`anew` means that the feed could not continue at Last-Event-ID. The feed then restarts "
-    "with the oldest retained change."
+    "with the oldest retained change. An event named `position` only carries an id. The response "
+    "stays open if the request has `Accept: text/event-stream` and `Cache-Control: no-cache`, as "
+    "that of an EventSource does. Otherwise it ends after one batch of changes."
 )
 _STORED: Final[Document] = {
     "204": {
@@ -354,7 +356,8 @@ _FEED_PARAMETERS: Final = (
     query(
         "wait",
         {"type": "integer", "minimum": 0, "maximum": WAIT_SECONDS_MAX},
-        "Wait up to this many seconds for a change. By default the response is sent immediately.",
+        "Wait up to this many seconds for a change. By default the response is sent immediately. "
+        "A response that stays open ends after this time, and by default never.",
     ),
     _header(
         "Last-Event-ID",
@@ -589,7 +592,7 @@ ROUTES: Final = {
     CHANGES: Route(
         {
             b"GET": RestOperation(
-                ChangeFeedRequest,
+                change_feed_request,
                 _described(
                     "changes",
                     "Read the change feed of an atomic table as server-sent events",

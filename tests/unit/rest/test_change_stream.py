@@ -9,11 +9,12 @@ from kvorum.features.atomic.change_reader import READ_BYTES
 from kvorum.features.table_activity import WAKE_INTERVAL_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from kvorum.rest.change_stream import encode_position
-from tests.support.fakes.http_node import Client, HttpNode, problem, request
+from tests.support.fakes.http_node import Client, HttpNode, parse_replies, problem, request
 from tests.support.processes.http import HttpResponse
 
 CHANGES = "/tables/seats/changes"
 SECOND_US = 1_000_000
+LAST_CHUNK = b"0\r\n\r\n"
 SEATS = b'{"resolution": "atomic"}'
 
 
@@ -153,3 +154,145 @@ def test_waiting_request_ends_with_its_position_when_the_node_stops() -> None:
     CleanShutdown(InboundSessions(http.one.node, http.one.config), SECOND_US).advance_stop()
     (reply,) = client.take_now()
     assert events_of(reply) == ([], position)
+
+
+EVENT_READER = {"Accept": "text/event-stream"}
+EVENT_SOURCE = EVENT_READER | {"Cache_Control": "no-cache"}
+
+
+def received_events(http: HttpNode, reader: Client) -> list[dict[str, str]]:
+    """Return the events with data that a reader has received, in an open or ended response."""
+    http.driver.end()
+    written = reader.transport.written
+    (reply,), _ = parse_replies(written if has_ended(reader) else written + LAST_CHUNK)
+    blocks = [block.splitlines() for block in reply.body.decode().split("\n\n")]
+    events = [
+        {name: value.strip() for name, _, value in (line.partition(":") for line in block)}
+        for block in blocks
+    ]
+    return [event for event in events if event.get("data")]
+
+
+def keys_in(events: list[dict[str, str]]) -> list[str]:
+    return [json.loads(event["data"])["key"]["text"] for event in events if "event" not in event]
+
+
+def has_ended(reader: Client) -> bool:
+    return reader.transport.written.endswith(b"\r\n" + LAST_CHUNK)
+
+
+def end_pause(http: HttpNode) -> None:
+    """Let a stream ask for the next batch."""
+    for seconds in (0.001, WAKE_INTERVAL_US / SECOND_US):
+        http.driver.loop.ring(seconds)
+    http.one.advance(WAKE_INTERVAL_US)
+    http.driver.end()
+
+
+def test_event_source_stays_open_and_can_resume_from_each_id_without_a_gap() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    reader = http.client().send(request("GET", CHANGES, **EVENT_SOURCE))
+    keys = ["12A", "12B", "12C"]
+    for key in keys:
+        put(http, client, key, b"ann")
+        end_pause(http)
+    events = received_events(http, reader)
+    assert (events[0]["event"], keys_in(events)) == ("position", keys)
+    assert not has_ended(reader)
+    for count, event in enumerate(events, 1):
+        changes, _ = events_of(client.ask("GET", CHANGES, Last_Event_ID=event["id"]))
+        missing = set(keys) - set(keys_in(events[:count]))
+        assert {change["key"]["text"] for change in changes} == missing
+
+
+def test_idle_event_source_gets_heartbeats_until_its_wait_is_over() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "12A", b"ann")
+    readers = [
+        http.client().send(request("GET", CHANGES + query, **EVENT_SOURCE))
+        for query in ("", "?wait=70")
+    ]
+    for _ in range(3):
+        sizes = [len(reader.transport.written) for reader in readers]
+        http.one.advance(21 * SECOND_US)
+        http.driver.end()
+        for reader, size in zip(readers, sizes, strict=True):
+            assert len(reader.transport.written) > size
+            assert not has_ended(reader)
+    http.one.advance(21 * SECOND_US)
+    http.driver.end()
+    assert list(map(has_ended, readers)) == [False, True]
+
+
+@pytest.mark.parametrize("headers", [{}, EVENT_READER])
+def test_response_to_other_readers_ends_after_one_batch(headers: dict[str, str]) -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    changes, last = events_of(client.ask("GET", CHANGES, **headers))
+    assert changes == []
+    assert events_of(client.ask("GET", CHANGES, Last_Event_ID=last, **headers)) == ([], last)
+    reader = http.client().send(request("GET", f"{CHANGES}?wait=30", Last_Event_ID=last, **headers))
+    put(http, client, "12A", b"ann")
+    http.one.advance(WAKE_INTERVAL_US)
+    (change,), later = events_of(*reader.take_now())
+    assert change["key"] == {"text": "12A"}
+    assert events_of(client.ask("GET", CHANGES, Last_Event_ID=later, **headers)) == ([], later)
+
+
+def test_event_source_that_stops_reading_gets_no_further_batch_until_it_continues() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    _, last = events_of(client.ask("GET", CHANGES))
+    keys = [f"key{number}" for number in range(6)]
+    for key in keys:
+        put(http, client, key, b"x" * READ_BYTES)
+    reader = http.client().send(request("GET", CHANGES, Last_Event_ID=last, **EVENT_SOURCE))
+    reader.connection.pause_writing()
+    first = keys_in(received_events(http, reader))
+    assert 0 < len(first) < 3
+    for _ in keys:
+        end_pause(http)
+    assert keys_in(received_events(http, reader)) == first
+    reader.connection.resume_writing()
+    for _ in keys:
+        end_pause(http)
+    assert sorted(keys_in(received_events(http, reader))) == keys
+
+
+def test_open_stream_restarts_after_a_position_from_another_cluster() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "12A", b"ann")
+    other = encode_position([1] * http.one.ring.partitions).decode()
+    reader = http.client().send(request("GET", CHANGES, Last_Event_ID=other, **EVENT_SOURCE))
+    end_pause(http)
+    put(http, client, "12B", b"ben")
+    end_pause(http)
+    events = received_events(http, reader)
+    assert [event.get("event") for event in events] == ["anew", None, None]
+    assert keys_in(events) == ["12A", "12B"]
+
+
+@pytest.mark.parametrize("cause", ["drop", "stop"])
+def test_open_stream_ends_when_its_table_is_dropped_or_the_node_stops(cause: str) -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "12A", b"ann")
+    reader = http.client().send(request("GET", CHANGES, **EVENT_SOURCE))
+    (start,) = received_events(http, reader)
+    if cause == "drop":
+        client.ask("DELETE", "/tables/seats")
+        http.one.advance(21 * SECOND_US)
+    else:
+        http.api.refuse()
+        CleanShutdown(InboundSessions(http.one.node, http.one.config), SECOND_US).advance_stop()
+    assert events_of(*reader.take_now()) == ([], start["id"])
+    assert reader.ended == (cause == "stop")
+
+
+def test_event_source_gets_the_status_of_a_permanent_error() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "12A", b"ann")
+    _, last = events_of(client.ask("GET", CHANGES))
+    for headers in (EVENT_SOURCE, EVENT_SOURCE | {"Last_Event_ID": last}):
+        assert client.ask("GET", "/tables/default/changes", **headers).status == 400
+    assert client.ask("GET", "/tables/none/changes", **EVENT_SOURCE).status == 404
