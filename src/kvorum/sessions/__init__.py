@@ -7,6 +7,16 @@ keep each other's changes, unless they change the same field. ``kvorum.sessions.
 Two fields are reserved. ``_saved`` is the time of the last save. ``_saved_first`` is written only
 when the session is created. If the user logs out while another request is in progress, the fields
 which that request saves afterwards lack ``_saved_first``, so they do not revive the session.
+
+A login gives the session a new key. A browser keeps the cookie of the response that arrives last,
+so an overlapping request could undo the login by setting or deleting the cookie. Two things prevent
+this:
+
+- For a while, the old key has the marker ``_saved_replaced``. A request that still has this key
+  must leave the cookie alone, instead of starting a new session.
+- A response may already be on its way, or its request may have had no session. A login therefore
+  also puts the new key into a second cookie, the *login cookie*, which other requests never set.
+  If the two cookies differ, the login cookie wins as long as its session exists.
 """
 
 import json
@@ -25,6 +35,11 @@ from kvorum.model.table_options import LONGEST_TTL_SECONDS, SIBLINGS_MAX
 
 SAVED: Final = "_saved"
 SAVED_FIRST: Final = "_saved_first"
+REPLACED: Final = "_saved_replaced"
+# How long a replaced key is remembered. If the response to a login is lost, the browser still has
+# that key, and cannot start an anonymous session for this long.
+REPLACED_SECONDS: Final = 60
+LOGIN_COOKIE_SUFFIX: Final = "_login"  # Appended to the name of the session cookie.
 KEY_LENGTH_MAX: Final = 250
 # The time to live of a session that has already expired when it is saved.
 EXPIRED_TTL_SECONDS: Final = 60
@@ -41,6 +56,7 @@ class Saved(NamedTuple):
     at: float  # The Unix time of the last save, or 0 if another program wrote the map.
     # Whether the session has the field ``_saved_first``, which older releases did not write.
     is_begun: bool
+    key: str = ""
 
 
 class SessionTable:
@@ -81,7 +97,7 @@ class SessionTable:
         # field. It is recognized by a ``_saved`` time in whole seconds.
         if not is_begun and (b"." in saved or not (saved or stored)):
             return None
-        return Saved(stored, float(saved or 0), is_begun)
+        return Saved(stored, float(saved or 0), is_begun, key)
 
     def load(self, key: str | None, end: End) -> tuple[dict[str, Any], Saved] | None:
         """Return a session's decoded fields and its stored state.
@@ -106,6 +122,15 @@ class SessionTable:
         if saved.at and end(fields, saved.at) <= time.time():
             return None
         return fields, saved
+
+    def load_for_cookies(
+        self, key: str, login_key: str, end: End
+    ) -> tuple[dict[str, Any], Saved] | None:
+        """Like ``load``, but prefer the session of the login cookie, and end the other one."""
+        if login_key != key and (loaded := self.load(login_key, end)) is not None:
+            self.retire(key)
+            return loaded
+        return self.load(key, end)
 
     @recreating_table
     def save(
@@ -139,7 +164,7 @@ class SessionTable:
             )
             # An overlapping request may have chosen a longer lifetime. ``load`` enforces a shorter.
             self._maps[key].change(written, removed, ttl_seconds=ttl_seconds, extend_only=True)
-        return Saved(encoded, at, True) if is_changed else None
+        return Saved(encoded, at, True, key) if is_changed else None
 
     def _differs(self, known: bytes | None, data: bytes) -> bool:
         """Return whether the value of a field has changed, ignoring differences in encoding."""
@@ -151,6 +176,21 @@ class SessionTable:
     def delete(self, key: str) -> None:
         if is_valid_key(key):
             self._maps[key].clear()
+
+    @recreating_table
+    def retire(self, key: str) -> None:
+        """End a session, and leave the marker that its browser has been given another key."""
+        if is_valid_key(key):
+            session, now = self._maps[key], repr(float(time.time())).encode()
+            marker = {SAVED: now, REPLACED: now}
+            session.change(marker, session.read().keys() - marker, ttl_seconds=REPLACED_SECONDS)
+
+    @recreating_table
+    def was_replaced(self, key: str) -> bool:
+        """Return whether a key without a session was retired a moment ago."""
+        marker = self._maps[key].read().get(REPLACED) if is_valid_key(key) else None
+        # An overlapping request may have extended the lifetime of the map, so compare the time.
+        return marker is not None and time.time() - float(marker) < REPLACED_SECONDS
 
 
 def is_valid_key(key: str | None) -> bool:
@@ -177,4 +217,4 @@ def _application_name(name: str) -> str:
 
 
 def _is_reserved(name: str) -> bool:
-    return name[:1] == "_" and name.lstrip("_") in ("saved", "saved_first")
+    return name[:1] == "_" and name.lstrip("_") in ("saved", "saved_first", "saved_replaced")

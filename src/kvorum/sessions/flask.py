@@ -16,7 +16,7 @@ from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.overrides import override
-from kvorum.sessions import Saved, SessionTable, is_valid_key
+from kvorum.sessions import LOGIN_COOKIE_SUFFIX, Saved, SessionTable, is_valid_key
 
 _tagged: Final = TaggedJSONSerializer()  # Supports the same types as Flask's own sessions.
 VALUES: Final = Codec[Any](
@@ -58,6 +58,12 @@ class Session(SecureCookieSession):
         self._load_error: KvorumError | None = None
         self.before = before  # The stored state when the session was read.
         self.replaced = ""  # The token that ``renew`` replaced.
+        self.is_renewed = False
+        self.sent_token = token  # The token in the request's cookie.
+        self.login_token = ""  # The token in the request's login cookie.
+        # Whether the request had a session whose cookie has no expiry time. An overlapping request
+        # has no reason to set such a cookie again.
+        self.has_stable_cookie = False
 
     @property
     def is_loaded(self) -> bool:
@@ -89,6 +95,8 @@ class Session(SecureCookieSession):
         else:
             dict.update(self, loaded[0])  # This does not mark the session as modified.
             self.before = loaded[1]
+            self._token = self.before.key or self._token
+            self.has_stable_cookie = not loaded[0].get("_permanent")
         self._loader = None
 
     @property
@@ -106,7 +114,7 @@ class Session(SecureCookieSession):
         """Give the session a new token and invalidate the old one, to prevent session fixation."""
         self.replaced = self.replaced or self.token
         self.token, self.before = "", None
-        self.modified = True
+        self.modified = self.is_renewed = True
 
     @override
     def clear(self) -> None:
@@ -193,10 +201,16 @@ class Sessions(SessionInterface):
     @override
     def open_session(self, app: flask.Flask, request: flask.Request) -> Session:
         token = request.cookies.get(self.get_cookie_name(app), "")
-        if not is_valid_key(token):
-            return Session()
-        end = partial(self._end, app)
-        return Session(token=token, loader=lambda: self._open_table().load(token, end))
+        login_token = request.cookies.get(self.get_cookie_name(app) + LOGIN_COOKIE_SUFFIX, "")
+        session = Session()
+        if is_valid_key(token):
+            end = partial(self._end, app)
+            session = Session(
+                token=token,
+                loader=lambda: self._open_table().load_for_cookies(token, login_token, end),
+            )
+        session.login_token = login_token
+        return session
 
     @override
     def save_session(
@@ -225,8 +239,18 @@ class Sessions(SessionInterface):
         session.load()
         if self._has_login_changed(session):
             session.renew()
-        cookie: dict[str, Any] = {
-            "key": self.get_cookie_name(app),
+        if not session and not session.modified:
+            return
+        # Flask-Login restores a user from its own cookie, which an overlapping logout deletes too.
+        is_login_or_logout = session.is_renewed and session.get(FRESH) is not False
+        if session.before is None and not is_login_or_logout and session.sent_token:
+            if not session.replaced and self._open_table().was_replaced(session.sent_token):
+                return  # The browser has a newer token by now, or is about to get it.
+        elif session.login_token and not session.sent_token:
+            # The application has deleted the cookie, so the login cookie must not bring it back.
+            self._open_table().delete(session.login_token)
+        name = self.get_cookie_name(app)
+        attributes: dict[str, Any] = {
             "path": self.get_cookie_path(app),
             "domain": self.get_cookie_domain(app),
             "secure": self.get_cookie_secure(app),
@@ -234,24 +258,25 @@ class Sessions(SessionInterface):
             "samesite": self.get_cookie_samesite(app) or "Lax",
             "partitioned": self.get_cookie_partitioned(app),
         }
-        if session:
-            if self._save(app, session):
-                expires = self.get_expiration_time(app, session)
-                response.set_cookie(value=session.token, expires=expires, **cookie)
-                response.vary.add("Cookie")
-        elif session.modified:
+        if not session:
             if session.token:
                 self._open_table().delete(session.token)
-            response.delete_cookie(**cookie)
+            if session.login_token:
+                response.delete_cookie(name + LOGIN_COOKIE_SUFFIX, **attributes)
+            response.delete_cookie(name, **attributes)
+            response.vary.add("Cookie")
+        elif self._save(app, session):
+            attributes["expires"] = self.get_expiration_time(app, session)
+            if session.is_renewed and (session.login_token or not session.has_stable_cookie):
+                response.set_cookie(name + LOGIN_COOKIE_SUFFIX, session.token, **attributes)
+            response.set_cookie(name, session.token, **attributes)
             response.vary.add("Cookie")
         if session.replaced:
-            self._open_table().delete(session.replaced)
+            self._open_table().retire(session.replaced)
 
     def _has_login_changed(self, session: Session) -> bool:
         """Return whether a user has logged in or out, or has entered the password again."""
-        if session.before is None:
-            return False
-        stored = session.before.stored
+        stored = session.before.stored if session.before else {}
 
         def earlier(name: str) -> Any:
             return VALUES.decode(stored[name]) if name in stored else None
@@ -269,9 +294,14 @@ class Sessions(SessionInterface):
             is_due = time.time() - before.at >= min(lifetime / 10, REFRESH_INTERVAL_MAX_SECONDS)
         session.token = session.token or secrets.token_urlsafe()
         always = session.modified or is_due
-        is_changed = (
-            self._open_table().save(session.token, before, session, end, always) is not None
-        )
+        table = self._open_table()
+        is_changed = table.save(session.token, before, session, end, always) is not None
+        if session.token != session.sent_token:
+            return True
+        # The browser has this token. Sending it again could replace the token of an overlapping
+        # login, so do that only to change the cookie's expiry time.
+        if session.has_stable_cookie:
+            return session.permanent and table.find(session.token) is not None
         return is_changed or self.should_set_cookie(app, session)
 
     def _is_prolonged_by_use(self, app: flask.Flask, session: Session) -> bool:

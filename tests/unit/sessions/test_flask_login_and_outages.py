@@ -123,3 +123,15 @@ def test_application_starts_while_no_node_is_up(cluster):
 def test_session_table_of_the_wrong_type_is_refused_at_startup(cluster):
     with pytest.raises(kvorum.BadRequest, match="resolution"):
         Sessions(table="default")
+
+
+def test_request_that_was_sent_before_a_logout_does_not_restore_a_remembered_user(cluster):
+    app = make_app()
+    app.add_url_rule("/me/", "me", lambda: str(flask_login.current_user.is_authenticated))
+    browser = app.test_client()
+    browser.get("/remember")
+    cookies = [browser.get_cookie(name) for name in ("session", "remember_token")]
+    browser.get("/logout")
+    header = "; ".join(f"{cookie.key}={cookie.value}" for cookie in cookies)
+    late = app.test_client(use_cookies=False).get("/me/", headers={"Cookie": header})
+    assert "Set-Cookie" not in late.headers

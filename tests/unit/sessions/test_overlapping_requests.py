@@ -1,0 +1,232 @@
+"""Two overlapping requests of one browser never undo a login or a logout, in any interleaving.
+
+Both requests are sent with the same cookies. Each then has three steps: its view runs, its session
+is saved, and its response reaches the browser's cookie jar.
+"""
+
+from contextvars import copy_context
+from email.message import Message
+from http.cookiejar import CookieJar
+from itertools import combinations
+from types import SimpleNamespace
+from urllib.request import Request
+
+import flask
+import pytest
+from django.contrib.sessions.exceptions import SessionInterrupted
+from django.contrib.sessions.middleware import SessionMiddleware as DjangosOwnMiddleware
+from django.http import HttpResponse
+from django.test import RequestFactory
+
+import tests.unit.sessions.test_django  # noqa: F401 (configures Django)
+from kvorum.sessions import REPLACED_SECONDS
+from kvorum.sessions.django import SessionMiddleware
+from kvorum.sessions.flask import Sessions
+from kvorum.testing import Cluster
+
+URL = "http://shop.example/"
+# For each of the six steps, the number of the request that takes it.
+ORDERS = [[int(step in own) for step in range(6)] for own in combinations(range(6), 3)]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+class FlaskSite:
+    def __init__(self, is_permanent=False):
+        self.app = flask.Flask(__name__)
+        self.app.session_interface = Sessions()
+        self.is_permanent = is_permanent
+
+    def serve(self, cookies, view):
+        """Yield after the view, and then the Set-Cookie headers."""
+        with self.app.test_request_context(headers={"Cookie": cookies}):
+            view(flask.session)
+            if self.is_permanent and flask.session:
+                flask.session.permanent = True
+            yield
+            response = self.app.process_response(flask.Response())
+        yield response.headers.getlist("Set-Cookie")
+
+    @staticmethod
+    def login(session):
+        session["user_id"] = 7
+
+    @staticmethod
+    def logout(session):
+        session.pop("user_id", None)
+
+    @staticmethod
+    def clear(session):
+        session.clear()
+
+
+class DjangoSite:
+    def __init__(self, middleware=SessionMiddleware):
+        self.middleware = middleware(lambda request: None)
+
+    def serve(self, cookies, view):
+        """Yield after the view, and then the Set-Cookie headers."""
+        request = RequestFactory().get("/", headers={"Cookie": cookies})
+        self.middleware.process_request(request)
+        view(request.session)
+        yield
+        try:
+            response = self.middleware.process_response(request, HttpResponse())
+        except SessionInterrupted:
+            response = HttpResponse(status=400)
+        yield [cookie.OutputString() for cookie in response.cookies.values()]
+
+    @staticmethod
+    def login(session):
+        """Change the session as ``django.contrib.auth.login`` does."""
+        if "user_id" not in session:
+            session.cycle_key()
+        session["user_id"] = 7
+
+    @staticmethod
+    def logout(session):
+        session.flush()
+
+    clear = logout
+
+
+SITES = {"flask": FlaskSite, "flask-permanent": lambda: FlaskSite(True), "django": DjangoSite}
+
+
+def read(session):
+    session.get("cart")
+
+
+def write(session):
+    session["last_search"] = "lamp"
+
+
+def fill_cart(session):
+    session["cart"] = ["book"]
+
+
+class Browser:
+    def __init__(self, site):
+        self.site, self.jar = site, CookieJar()
+
+    def send(self, view):
+        """Send a request with the current cookies. Return a function that takes its next step."""
+        request = Request(URL)
+        self.jar.add_cookie_header(request)
+
+        def steps():
+            served = self.site.serve(request.get_header("Cookie", ""), view)
+            yield next(served)
+            headers = Message()
+            for header in next(served):
+                headers["Set-Cookie"] = header
+            yield
+            yield self.jar.extract_cookies(SimpleNamespace(info=lambda: headers), request)
+
+        context, running = copy_context(), steps()
+        return lambda: context.run(next, running)
+
+    def visit(self, *views):
+        for view in views:
+            step = self.send(view)
+            for _ in range(3):
+                step()
+        return self
+
+    def overlap(self, first, second, order):
+        steps = self.send(first), self.send(second)
+        for number in order:
+            steps[number]()
+        return self
+
+    def fields(self):
+        fields = {}
+        self.visit(lambda session: fields.update(session.items()))
+        return fields
+
+
+def browser_with(site, past):
+    browser = Browser(site)
+    if past != "nothing":
+        browser.visit(fill_cart)
+    if past == "expired session":
+        for cookie in browser.jar:
+            cookie.value = cookie.value[::-1]
+    return browser
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("other", ["read", "write", "login"])
+@pytest.mark.parametrize("past", ["nothing", "expired session", "cart"])
+@pytest.mark.parametrize("name", SITES)
+def test_overlapping_request_never_undoes_a_login(cluster, name, past, other):
+    site = SITES[name]()
+    view = {"read": read, "write": write, "login": site.login}[other]
+    for order in ORDERS:
+        browser = browser_with(site, past).overlap(site.login, view, order)
+        fields = browser.fields()
+        assert fields.get("user_id") == 7, order
+        if past == "cart" and other != "login":
+            assert fields["cart"] == ["book"], order
+        assert "user_id" not in browser.visit(site.logout).fields(), order
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("other", ["read", "write", "logout"])
+@pytest.mark.parametrize("logout", ["logout", "clear"])
+@pytest.mark.parametrize("name", SITES)
+def test_overlapping_request_never_undoes_a_logout(cluster, name, logout, other):
+    site = SITES[name]()
+    view = {"read": read, "write": write, "logout": site.logout}[other]
+    for order in ORDERS:
+        browser = browser_with(site, "cart").visit(site.login)
+        thief = Browser(site)
+        for cookie in browser.jar:
+            thief.jar.set_cookie(cookie)
+        assert "user_id" not in browser.overlap(getattr(site, logout), view, order).fields(), order
+        assert thief.fields() == {}, order
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SITES)
+def test_login_and_logout_after_an_overlapping_pair_of_them_both_work(cluster, name):
+    site = SITES[name]()
+    for order in ORDERS:
+        browser = browser_with(site, "cart").overlap(site.login, site.clear, order)
+        assert "user_id" not in browser.visit(site.clear).fields(), order
+        assert browser.visit(site.login).fields()["user_id"] == 7, order
+
+
+@pytest.mark.parametrize("other", [read, write])
+def test_djangos_own_middleware_keeps_a_login_if_responses_arrive_as_they_are_saved(cluster, other):
+    site = DjangoSite(DjangosOwnMiddleware)
+    for order in ORDERS:
+        saves = [[step for step in range(6) if order[step] == number][1] for number in (0, 1)]
+        if order[-1] == order[max(saves)]:
+            fields = browser_with(site, "cart").overlap(site.login, other, order).fields()
+            assert (fields.get("user_id"), fields.get("cart")) == (7, ["book"]), order
+
+
+@pytest.mark.parametrize("name", SITES)
+def test_browser_that_missed_the_response_to_its_login_recovers(cluster, clock, name):
+    site = SITES[name]()
+    browsers = [browser_with(site, "cart") for _ in range(2)]
+    for browser in browsers:
+        step = browser.send(site.login)
+        step(), step()
+    assert browsers[0].visit(site.login).fields()["user_id"] == 7
+    clock.later(REPLACED_SECONDS + 1)
+    assert browsers[1].visit(write).fields()["last_search"] == "lamp"
+
+
+@pytest.mark.parametrize("name", SITES)
+def test_login_cookie_does_not_restore_a_session_whose_cookie_was_deleted(cluster, name):
+    site = SITES[name]()
+    browser = Browser(site).visit(site.login)
+    cookie, _login_cookie = sorted(browser.jar, key=lambda each: each.name)
+    browser.jar.clear(cookie.domain, cookie.path, cookie.name)
+    assert "user_id" not in browser.visit(write).fields()
