@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from itertools import islice
+from shlex import quote
 from typing import Annotated, BinaryIO, Final
 
 from kvorum.admin.json_views import text_document
@@ -149,6 +150,7 @@ def import_records(
     # skips the finished files.
     for finished in imports:
         finished.resume_point.remove()
+    _suggest_numbers(imports, columns.numbers)
     _report(imports, {file, *(more_files or ())})
 
 
@@ -291,11 +293,21 @@ def _print_warnings(name: str, warnings: DataWarnings, has_refused_rows: bool) -
     for field, rows in warnings.left_out.items():
         what = f"{field!r} was" if field else "the unnamed column was"
         out.note(f"{name}: {what} not imported ({rows:,} row{'' if rows == 1 else 's'})")
-    if warnings.numbers:
-        names = ",".join(warnings.numbers)
+
+
+def _suggest_numbers(imports: list[_FileImport], given: tuple[str, ...]) -> None:
+    """Suggest ``--numbers`` for the columns that it would convert in every row of every file."""
+    columns = [one.warnings.numbers for one in imports if one.progress.rows]
+    names = [
+        name
+        for name in (columns[0] if columns else ())
+        # The option cannot name a column with a comma, and a terminal may not show other names.
+        if "," not in name and name.isprintable() and all(name in each for each in columns)
+    ]
+    if names:
         out.note(
-            f"{name}: the values of {names} were stored as strings. To store them as numbers, "
-            f"add --numbers {names}"
+            f"the values of {', '.join(names)} were stored as strings. To store them as numbers, "
+            f"add --numbers {quote(','.join([*given, *names]))}"
         )
 
 

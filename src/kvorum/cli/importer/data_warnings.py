@@ -18,6 +18,10 @@ import msgspec
 from kvorum.cli.importer.foreign_formats import typed_collection
 
 CELL_LENGTH_MAX: Final = 30  # Longer cells are not checked for number or date formats.
+# The cells that ``--numbers`` converts, and those that it turns into null.
+PLAIN_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
+MISSING_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")
+NUMBER_LENGTH_MAX: Final = 38  # DynamoDB refuses numbers with more digits.
 # Excel truncates a cell to this many UTF-16 code units when it saves a file.
 EXCEL_CELL_LIMIT: Final = 32_767
 # Spreadsheets store a date as the number of days since this day (a "serial date").
@@ -81,7 +85,9 @@ class DataWarnings:
     def __init__(self) -> None:
         # For each field that was not imported, the number of affected rows.
         self.left_out: Counter[str] = Counter()
-        self.numbers: list[str] = []  # Columns that were stored as strings but look like numbers.
+        # For each column that was stored as strings: whether ``--numbers`` could convert all cells.
+        # A column is missing until it has had a cell with a value.
+        self._is_numeric: dict[str, bool] = {}
         self._rows = 0
         self._by_kind: dict[str, DataWarning] = {}
         self._columns: dict[str, _ColumnStats] = {}
@@ -93,6 +99,17 @@ class DataWarnings:
             self._by_kind[kind] = DataWarning(line, text, rows)
         else:
             warning.rows += rows
+
+    def check_string(self, column: str, cell: str) -> None:
+        """Note a cell that is stored as a string, in a column that ``--numbers`` could name."""
+        if self._is_numeric.get(column, True) and (text := cell.strip()) not in MISSING_NUMBERS:
+            is_number = len(text) <= NUMBER_LENGTH_MAX and PLAIN_NUMBER.fullmatch(text) is not None
+            self._is_numeric[column] = is_number
+
+    @property
+    def numbers(self) -> list[str]:
+        """The columns that were stored as strings, although all their values are numbers."""
+        return [column for column, is_numeric in self._is_numeric.items() if is_numeric]
 
     def has(self, kind: str) -> bool:
         return kind in self._by_kind

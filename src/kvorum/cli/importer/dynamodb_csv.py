@@ -89,8 +89,7 @@ def _warn_if_ambiguous(
         header = ",".join([*typed_keys, f"{column} ({'NULL' if cell == 'null' else 'BOOL'})"])
         text = f"{cell!r} was stored as a string. To convert it, add types to the header: {header}"
         warnings.note(f"untyped {column}", line, text)
-    elif JSON_NUMBER.fullmatch(cell) and column not in warnings.numbers:
-        warnings.numbers.append(column)
+    warnings.check_string(column, cell)
 
 
 def _value_of_type(kind: str, cell: str) -> dict[str, Any] | None:

@@ -13,7 +13,7 @@ from msgspec.json import Decoder, encode
 from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.importer.csv_records import Escape
-from kvorum.cli.importer.data_warnings import DataWarnings
+from kvorum.cli.importer.data_warnings import MISSING_NUMBERS, DataWarnings
 from kvorum.cli.importer.dynamodb_csv import Cells, read_items
 from kvorum.cli.importer.foreign_formats import (
     INCREMENTAL_EXPORT,
@@ -23,7 +23,7 @@ from kvorum.cli.importer.foreign_formats import (
     without_request_wrapper,
 )
 from kvorum.cli.importer.readers import NOT_UTF8, BadRow, listed, read_documents
-from kvorum.cli.importer.row_mapping import MISSING_NUMBERS, Columns, Row, RowValue, detect_format
+from kvorum.cli.importer.row_mapping import Columns, Row, RowValue, detect_format
 from kvorum.cli.importer.writer import ImportProgress, RefusedRow, RowWriter
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of, error_of
 from kvorum.client.sync_client import Client

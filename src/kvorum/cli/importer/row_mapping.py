@@ -13,7 +13,7 @@ from msgspec.json import decode, encode, format
 from kvorum.cli.data.export import CELLS, NEVER, FormatName, cell_bytes, without_quote
 from kvorum.cli.data.exported_elements import Element, imported_elements
 from kvorum.cli.importer.csv_records import Escape
-from kvorum.cli.importer.data_warnings import DataWarnings
+from kvorum.cli.importer.data_warnings import MISSING_NUMBERS, PLAIN_NUMBER, DataWarnings
 from kvorum.cli.importer.foreign_formats import Field, Fields
 from kvorum.cli.importer.readers import (
     BEGINS_JSON,
@@ -29,11 +29,8 @@ from kvorum.errors import CommandFailed, SettingsInvalid
 
 JSON_TYPE: Final = "application/json"
 PERMANENT: Final = 1 << 63  # The expiry of a value that never expires, whatever its table says.
-# The ways in which other programs write a missing number.
-MISSING_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")
 # An integer, including the formats in which spreadsheets write one.
 _INTEGER: Final = re.compile(r"([0-9]+)(?:[.,]0+)?(?:E\+00)?")
-_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 # kvorum wraps text as {"text": ...}, and DynamoDB as {"S": ...} or {"N": ...}.
 _WRAPPERS: Final = ("text", "S", "N")
 _OBJECTS: Final = re.compile(rb"\[\s*\{")
@@ -187,15 +184,14 @@ def _read_csv(
     is_kvorum_export = columns.value is not None and (
         not columns.chosen or {"sibling", "encoding"}.issubset(table.names)
     )
-    is_first = True
+    suggestible = others if columns.value is None and not columns.numbers else []
     for csv_row in table.rows:
         if isinstance(csv_row, BadRow):
             yield csv_row, 0
             continue
         line, cells = csv_row
-        if is_first and columns.value is None and not columns.numbers:
-            warnings.numbers = [name for name in others if _NUMBER.fullmatch(cells[name])]
-        is_first = False
+        for name in suggestible:
+            warnings.check_string(name, cells[name])
         warnings.check_cells(line, cells[columns.key], cells)
         try:
             fields = _decoded(cells, columns) if is_kvorum_export else Fields(cells)
@@ -395,7 +391,7 @@ def _number(name: str, field: Field) -> Raw:
     text = _bytes(name, field).decode().strip()
     if text in MISSING_NUMBERS:
         return Raw(b"null")
-    if _NUMBER.fullmatch(text) is None:
+    if PLAIN_NUMBER.fullmatch(text) is None:
         raise ValueError(f"{name} must be a number such as 1234.5, but is {text!r}")
     return Raw(text.encode())
 
