@@ -28,3 +28,13 @@ def grown_from_single_nodes(topology: Topology) -> Topology:
     """Return the topology with the names m1, m1-2 and so on."""
     members = tuple(replace(one, name=one.name.removesuffix("-1")) for one in topology.members)
     return replace(topology, members=members)
+
+
+def placed_by_node(topology: Topology) -> Topology:
+    """Return the topology with consecutive nodes as owners, even if they share a machine."""
+    ids = [member.id for member in topology.members]
+    partitions = tuple(
+        replace(entry, owners=tuple(ids[(number + step) % len(ids)] for step in range(topology.n)))
+        for number, entry in enumerate(topology.partitions)
+    )
+    return replace(topology, partitions=partitions)

@@ -108,7 +108,8 @@ def status(
     With --check, the command instead reports whether it is safe to restart the next node, and if
     not, why. It is safe when all nodes in all regions are reachable and have caught up, no
     rebalancing is in progress, and every table remains available without one node. With NAME, the
-    tables must remain available without all nodes of that machine.
+    tables must remain available without all nodes of that machine. Without NAME, that applies to
+    every machine if the cluster has enough machines to keep all replicas apart.
     """
     if wait is not None and not check:
         raise SettingsInvalid("--wait can only be used with --check")
@@ -135,7 +136,8 @@ def _check(nodes: str, wait_seconds: float, name: str) -> int:
     if result.safe:
         out.line(Styled(f"ok: it is safe to restart {subject}", GREEN))
     else:
-        out.line(Styled(f"not safe to restart {subject if name else 'a node'}:", RED))
+        refused = subject if name else "a machine" if subject == "one machine" else "a node"
+        out.line(Styled(f"not safe to restart {refused}:", RED))
     for reason in reasons:
         out.line(f"  {reason}")
     for note in result.notes:

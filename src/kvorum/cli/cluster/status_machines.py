@@ -19,6 +19,7 @@ from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.cluster.machines import Machine, machines_of
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
 
 
 def has_shared_machines(topology: Topology) -> bool:
@@ -115,7 +116,8 @@ def check_machines(
     """Extend the restart check of one node to the machine ``name``, or to any machine.
 
     Returns the result, and the words for what it allows to restart. Without a name, a machine that
-    the cluster cannot spare is only a note, because scripts may restart one node at a time.
+    the cluster cannot spare fails the check if its replicas could be spread. If there are too few
+    machines for that, it is only a note, because scripts may restart one node at a time.
     """
     tables = list(tables)
     if name:
@@ -123,6 +125,7 @@ def check_machines(
         try:
             impact = impact_of_stopping(topology, tables, members_named(topology, [name]))
             reasons = [f"while {subject} is stopped, {impact}"] if impact else []
+            reasons += _crowding_reasons(topology) if impact else []
         except BadRequest as error:  # It may be about to join, so --wait waits for it.
             subject, reasons = name, [str(error)]
         reasons = [*result.reasons, *reasons]
@@ -131,9 +134,23 @@ def check_machines(
         return result, "one node"
     for machine in machines_of(topology.members):
         if impact := impact_of_stopping(topology, tables, machine.members):
-            note = f"while all nodes of machine {machine.name} are stopped, {impact}"
-            return RestartCheck(True, [], [*result.notes, note]), "one node"
+            outage = f"while all nodes of machine {machine.name} are stopped, {impact}"
+            if crowding := _crowding_reasons(topology):
+                return RestartCheck(False, [outage, *crowding], result.notes), "one machine"
+            return RestartCheck(True, [], [*result.notes, outage]), "one node"
     return result, "one machine"
+
+
+def _crowding_reasons(topology: Topology) -> list[str]:
+    """Say how to move replicas apart, if they share machines and no move will correct that."""
+    if plans_by_machine(topology):
+        return []
+    # Compatibility with 1149973: it spreads replicas only over zones, and cannot run `spread`.
+    return [
+        f"replicas share a machine in {counted(crowded_partitions(topology), 'partition')}. Run "
+        "`kvorum spread`. Before an upgrade from 0.4.0 or earlier, run `kvorum set-node MACHINE "
+        "--zone MACHINE` for each machine instead (docs/operate/upgrade.md)"
+    ]
 
 
 def without_repetitions(topology: Topology, lines: Iterable[str]) -> list[str]:

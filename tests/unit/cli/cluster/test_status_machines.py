@@ -17,7 +17,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.testing import Cluster
 from kvorum.wire.messages import PeerStatus, StatusAnswer
 from tests.support.command_line import kvorum
-from tests.support.machine_topologies import machines_topology
+from tests.support.machine_topologies import machines_topology, placed_by_node
 from tests.support.mentions import assert_mentions
 from tests.unit.admin.test_fault_tolerance import ATOMIC, PLAIN
 
@@ -132,3 +132,12 @@ def test_cluster_of_two_machines_can_spare_a_node_but_no_machine(client: Any) ->
     unnamed = kvorum("status", "--check")
     assert unnamed.code == 0
     assert_mentions(unnamed.out, "one node", "note", "machine m1")
+
+
+@pytest.mark.parametrize("name", [[], ["m1"]])
+def test_check_fails_and_names_the_remedy_if_replicas_share_a_machine(client: Any, name) -> None:
+    serve(client, placed_by_node(machines_topology(3, 2, ("",))))
+    refused = kvorum("status", "--check", *name)
+    assert refused.code == 1
+    assert_mentions(refused.out, "machine m1", "16 partitions", "kvorum spread", "kvorum set-node")
+    assert kvorum("status", "--check", "m1-1").code == 0
