@@ -66,6 +66,15 @@ groups:
           action: "Add a node. Another failure could make tables unavailable."
           runbook: docs/operate/alerts.md#kvorumtoofewnodes
 
+      - alert: KvorumReplicasShareMachine
+        expr: max(kvorum_partitions_sharing_machine) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions have several replicas on one machine"
+          action: "The loss of that machine would make tables unavailable. Run kvorum status, which says whether to add a machine or to run kvorum spread."
+          runbook: docs/operate/alerts.md#kvorumreplicassharemachine
+
       - alert: KvorumTakesNoWrites
         expr: count by (machine, zone) ((kvorum_writable == 0) * on (instance) group_left (machine, zone) kvorum:up)
         for: 30s
@@ -75,8 +84,31 @@ groups:
           action: "Run kvorum status for the reason. Usually the disk is full or has failed, or the node's region was declared lost."
           runbook: docs/operate/alerts.md#kvorumtakesnowrites
 
+      # The number of connections from each machine to each other one.
+      - record: kvorum:machine_connections
+        expr: >-
+          sum by (machine, zone, peer_machine) (kvorum_peer_connected * on (instance, peer) group_left (peer_machine)
+          label_replace(kvorum_peer_info, "peer_machine", "$1", "machine", "(.*)")
+          * on (instance) group_left (machine, zone) kvorum:up)
+          unless on (machine, peer_machine) label_replace(kvorum:up, "peer_machine", "$1", "machine", "(.*)")
+
+      # The machines that reach no other machine, although at least two others are running.
+      - record: kvorum:machine_cut_off
+        expr: >-
+          sum by (machine, zone) (kvorum:machine_connections) == 0
+          and on () count(group by (machine) (kvorum:up == 1)) > 2
+
+      - alert: KvorumMachineCutOff
+        expr: kvorum:machine_cut_off
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.machine }} is cut off from all other machines"
+          action: "Check its network and its firewall. Do not restart another machine meanwhile."
+          runbook: docs/operate/alerts.md#kvorummachinecutoff
+
       - alert: KvorumPeersApart
-        # A machine with a node that is down already has an alert.
+        # A machine that is cut off, or has a node that is down, already has an alert.
         expr: >-
           count by (machine, zone, peer_machine) ((
           (kvorum_peer_connected == 0) * on (instance, peer) group_left (peer_machine)
@@ -84,6 +116,8 @@ groups:
           or on (instance, peer) label_replace(kvorum_peer_connected == 0, "peer_machine", "$1", "peer", "(.*)")
           ) * on (instance) group_left (machine, zone) kvorum:up)
           unless on (peer_machine) label_replace(kvorum:up == 0, "peer_machine", "$1", "machine", "(.*)")
+          unless on (machine) kvorum:machine_cut_off
+          unless on (peer_machine) label_replace(kvorum:machine_cut_off, "peer_machine", "$1", "machine", "(.*)")
         for: 5m
         labels: {severity: warning}
         annotations:

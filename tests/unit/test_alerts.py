@@ -115,6 +115,16 @@ def test_network_partition_raises_one_alert_for_each_direction(tmp_path: Path) -
     assert_firing(tmp_path, expected, apart=lambda one, other: {one[:2], other[:2]} == {"m1", "m3"})
 
 
+def test_cut_off_machine_is_one_alert(tmp_path: Path) -> None:
+    expected = ["KvorumMachineCutOff m3 west"]
+    assert_firing(tmp_path, expected, apart=lambda one, other: (one in M3) != (other in M3))
+
+
+@pytest.mark.parametrize(("count", "expected"), [(0, []), (7, ["KvorumReplicasShareMachine"])])
+def test_replicas_that_share_a_machine_raise_one_alert(count, expected, tmp_path: Path) -> None:
+    assert_firing(tmp_path, expected, faulty={"kvorum_partitions_sharing_machine": count})
+
+
 def test_problem_of_a_machines_disk_or_clock_is_one_alert(tmp_path: Path) -> None:
     faulty = {
         "kvorum_writable": 0,

@@ -12,6 +12,7 @@ import msgspec
 
 from kvorum.admin.abilities import forbids, restrictions_of
 from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
+from kvorum.admin.network_partitions import NetworkPartitions
 from kvorum.admin.region_status import is_fenced
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
@@ -104,7 +105,8 @@ def _outage_seen_by(
     """Describe the outage of atomic tables in one region, or return "" if there is none.
 
     ``reports`` are the statuses of the region's nodes that responded. An owner counts as available
-    if it responded, or if a responding node can reach it.
+    if it responded, or if a responding node can reach it. If the primary region is split by a
+    network partition, the majority must be on one side.
     """
     if all(map(is_fenced, reports)):
         return ", because it was declared lost and is fenced. Use the nodes of a surviving region"
@@ -112,12 +114,16 @@ def _outage_seen_by(
     for report in reports:
         reached.update(peer.member for peer in report.peers if peer.connected and not peer.silent)
     voters = _Voters(reached, answers.values(), needed)
+    sides = NetworkPartitions(topology, dict(answers)).sides(primary)
+    electorates = [
+        _Voters(reached - (set().union(*sides) - side), answers.values(), needed) for side in sides
+    ] or [voters]
     entries = entries_of(topology, primary)
     without_majority = 0
     awaited: set[int] = set()  # The nodes without which a move cannot commit any write.
     for number, entry in enumerate(entries):
         available = voters.able(VOTE | SYNC, number, entry.others)
-        if not voters.can_elect(number, entry.owners):
+        if not any(side.can_elect(number, entry.owners) for side in electorates):
             without_majority += 1
         elif entry.others and 2 * len(available) <= len(entry.others):
             without_majority += 1

@@ -2,13 +2,13 @@
 
 A table is available while enough owners of each partition respond. An atomic table needs a
 majority. Other tables need the larger of ``r`` and ``w``, and with a sloppy quorum, fallback nodes
-count toward that number. The acknowledgments of a write must come from different machines, and if
+count toward that number. The responses to a read or write must come from different machines, and if
 a machine has several nodes, the next failure is assumed to take all of them.
 """
 
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -35,6 +35,16 @@ class Margin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # one more node failure.
     text: str
     lacking: int  # The number of nodes that must be added to reach the replication factor.
+
+
+class _Counts(NamedTuple):
+    """The numbers that decide which quorums a region can reach, in its worst partition."""
+
+    copies: int  # The replicas of a partition.
+    owners: int  # The available owners.
+    nodes: int  # The available nodes, including fallback nodes, that can count toward one quorum.
+    # The available owners that can count toward one quorum, which is fewer if they share a machine.
+    strict: int
 
 
 def is_atomic(table: TableDescription | TableSettings) -> bool:
@@ -85,17 +95,18 @@ def _margin_within(
 ) -> Margin:
     """Return the fault tolerance of a topology with a single region."""
     members = topology.members
-    copies, owners, nodes = _available_counts(topology, up)
+    counts = _available_counts(topology, up)
+    copies = counts.copies
     # Whether the cluster is so small that every node has a replica of every partition.
     everywhere = len(members) <= copies
     lacking = max(topology.n - len(topology.staying), 0)
-    if current_impact := _impact_text(tables, copies, owners, nodes, everywhere):
+    if current_impact := _impact_text(tables, counts, everywhere):
         if not tables_without_quorum(topology, tables, readable):
             reads = "other than of atomic tables " if has_outage else ""
-            writes = "some writes" if nodes else "writes"
+            writes = "some writes" if counts.nodes else "writes"
             current_impact = f"{writes} are refused, but reads {reads}continue"
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
-    next_impact = _impact_text(tables, *_counts_without_a_machine(topology, up), everywhere)
+    next_impact = _impact_text(tables, _counts_without_a_machine(topology, up), everywhere)
     is_degraded = any(member.id not in up for member in members)
     parts = ["All tables remain available."] if is_degraded and not has_outage else []
     unit = "machine" if len(set(failure_domains(members).values())) < len(members) else "node"
@@ -120,14 +131,11 @@ def _margin_within(
 
 def tables_without_quorum(region: Topology, tables: Tables, up: Container[int]) -> list[str]:
     """Return the tables that lack a read or write quorum for some keys in one region."""
-    return _lacking_quorum(tables, *_available_counts(region, up))
+    return _lacking_quorum(tables, _available_counts(region, up))
 
 
-def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, int]:
-    """Return the three numbers that decide which quorums a region can reach.
-
-    They are the number of replicas per partition, the number of available owners of the worst
-    partition, and the number of available nodes that can count toward one quorum.
+def _available_counts(region: Topology, up: Container[int]) -> _Counts:
+    """Count the available nodes of a region.
 
     While a partition moves, a write needs a quorum of its old owners and one of its new owners. If
     these sets differ in size, the counts are adjusted by the difference between their majorities.
@@ -140,15 +148,18 @@ def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, i
         + [sum(node in up for node in nodes) - len(nodes) // 2 + copies // 2 for nodes in others]
     )
     machine_of = failure_domains(region.members)
-    return (
-        copies,
-        owners,
-        _quorum_nodes(machine_of, [one for one in machine_of if one in up], copies),
-    )
+    nodes = _quorum_nodes(machine_of, [one for one in machine_of if one in up], copies)
+    strict = owners
+    for placement in placements:
+        # A quorum needs no more machines than the owners span.
+        machines = {machine_of[owner] for owner in placement if owner in up}
+        if len(machines) < len({machine_of[owner] for owner in placement}):
+            strict = min(strict, len(machines))
+    return _Counts(copies, owners, nodes, strict)
 
 
 def _quorum_nodes(machine_of: dict[int, int], up: Sequence[int], copies: int) -> int:
-    """Return how many of the available nodes can count toward the quorum of a write.
+    """Return how many of the available nodes can count toward one quorum.
 
     Two nodes of one machine count separately only if there are fewer machines than replicas, and
     every machine takes part.
@@ -157,32 +168,29 @@ def _quorum_nodes(machine_of: dict[int, int], up: Sequence[int], copies: int) ->
     return len(up) if available == machines < copies else available
 
 
-def _counts_without_a_machine(region: Topology, up: Container[int]) -> tuple[int, int, int]:
+def _counts_without_a_machine(region: Topology, up: Container[int]) -> _Counts:
     """Return the ``_available_counts`` after the worst failure of one more machine."""
-    copies, owners, nodes = _available_counts(region, up)
+    copies, owners, nodes, strict = _available_counts(region, up)
     machine_of = failure_domains(region.members)
     if len(set(machine_of.values())) == len(machine_of):
-        return copies, owners - 1, nodes - 1
-    owners -= 1
+        return _Counts(copies, owners - 1, nodes - 1, strict - 1)
+    owners, strict = owners - 1, strict - 1
     for placement in dict.fromkeys(entry.owners for entry in region.partitions):
         machines = [machine_of[owner] for owner in placement if owner in up]
         owners = min(owners, len(machines) - max(map(machines.count, machines), default=0))
-    return copies, owners, len({machine_of[node] for node in machine_of if node in up}) - 1
+    nodes = len({machine_of[node] for node in machine_of if node in up}) - 1
+    return _Counts(copies, owners, nodes, min(strict, owners))
 
 
-def _lacking_quorum(tables: Tables, copies: int, owners: int, nodes: int) -> list[str]:
-    """Return the tables that cannot reach a quorum with so few available nodes.
-
-    ``owners`` is the number of available owners of a partition, and ``nodes`` is the total number
-    of available nodes.
-    """
+def _lacking_quorum(tables: Tables, counts: _Counts) -> list[str]:
+    """Return the tables that cannot reach a quorum with so few available nodes."""
     names = []
     for table in tables:
-        available, needed = owners, min(max(table.r, table.w), copies)
+        available, needed = counts.strict, min(max(table.r, table.w), counts.copies)
         if is_atomic(table):
-            needed = copies // 2 + 1
+            available, needed = counts.owners, counts.copies // 2 + 1
         elif table.sloppy:
-            available = min(nodes, owners + FALLBACKS_MAX)
+            available = min(counts.nodes, counts.owners + FALLBACKS_MAX)
         if available < needed:
             names.append(table.name)
     return names
@@ -206,7 +214,12 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
         sizes = Counter(machine_of.values())
         up = sorted(machine_of, key=lambda node: sizes[machine_of[node]])[1:]
         nodes = _quorum_nodes(machine_of, up, copies)
-        impacts[region] = _impact_text(served, copies, copies - 1, nodes, len(machine_of) <= copies)
+        # An owner that has no other owner on its machine takes that machine out of the quorum.
+        placements = {entry.owners for entry in view.partitions}
+        spans = [Counter(machine_of[owner] for owner in owners) for owners in placements]
+        strict = min([copies, *(len(span) for span in spans if 1 in span.values())]) - 1
+        counts = _Counts(copies, copies - 1, nodes, strict)
+        impacts[region] = _impact_text(served, counts, len(machine_of) <= copies)
     return impacts
 
 
@@ -218,7 +231,7 @@ def impact_of_stopping(topology: Topology, tables: Tables, members: Sequence[Mem
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         if any(member.region == region for member in members):
             served = [table for table in tables if region == primary or not is_atomic(table)]
-            if impact := _impact_text(served, *_available_counts(view, up), everywhere=False):
+            if impact := _impact_text(served, _available_counts(view, up), everywhere=False):
                 return impact
     return ""
 
@@ -238,17 +251,10 @@ def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
 
 
 def _impact_text(
-    tables: list[TableDescription | TableSettings],
-    copies: int,
-    owners: int,
-    nodes: int,
-    everywhere: bool,
+    tables: list[TableDescription | TableSettings], counts: _Counts, everywhere: bool
 ) -> str:
-    """Describe the requests that fail if only ``owners`` owners and ``nodes`` nodes are up.
-
-    ``owners`` is the count for the worst partition. The result is empty if no request fails.
-    """
-    names = _lacking_quorum(tables, copies, owners, nodes)
+    """Describe the requests that fail with so few available nodes, or return "" if none do."""
+    names = _lacking_quorum(tables, counts)
     if not names:
         return ""
     if len(names) == len(tables):
@@ -278,7 +284,7 @@ def _zones_text(
     owners = copies - -(-copies // len(zones))
     others = [member.id for member in topology.staying if member.zone != zone]
     nodes = _quorum_nodes(failure_domains(topology.members), others, copies)
-    impact = _impact_text(tables, copies, owners, nodes, everywhere=False)
+    impact = _impact_text(tables, _Counts(copies, owners, nodes, owners), everywhere=False)
     if not impact:
         return ""
     failed = f"zone {zone}" if zone else "one zone"

@@ -103,8 +103,9 @@ class Api:
             return "the node is stopping"
         node = self._node.driver.node
         region = tuple(member.id for member in node.ring.view.members)
-        # If most nodes are full, they must stay in the load balancer for reads and deletes.
-        is_needed = node.space.lacks_quorum(region, len(region) // 2 + 1)
+        machines = len(set(failure_domains(node.ring.view.members).values()))
+        # If most machines are full, they must stay in the load balancer for reads and deletes.
+        is_needed = node.space.lacks_machines(region, region, machines // 2 + 1)
         if node.conditions.find(WRITE, excused=Condition.DISK_FULL if is_needed else None):
             return f"the node refuses writes: {node.conditions.reason()}"
         status = summary_of(node)

@@ -1,4 +1,4 @@
-"""Estimates whether the remaining disks can hold the data of a node that leaves.
+"""Estimates whether the remaining disks can hold the data of a node that is removed.
 
 A disk's capacity is the size of the storage engines on it plus its free space. Other files
 therefore do not count as use, and a small cluster can shrink on a disk that is nearly full.
@@ -25,11 +25,16 @@ DISK_USE_MAX: Final = 0.7
 
 
 def check_disk_space(
-    topology: Topology, statuses: Statuses, name: str, nodes: Sequence[str] = ()
+    topology: Topology,
+    statuses: Statuses,
+    name: str,
+    nodes: Sequence[str] = (),
+    is_lost: bool = False,
 ) -> None:
     """Raise ``BadRequest`` if the leave of ``name``, and those in progress, would fill a disk.
 
-    If ``name`` stands for several nodes, ``nodes`` has their names.
+    If ``name`` stands for several nodes, ``nodes`` has their names. ``is_lost`` says that they are
+    being force-removed.
     """
     members = tuple(
         replace(member, state="leaving") if member.name in nodes else member
@@ -40,10 +45,12 @@ def check_disk_space(
     for node in by_region.values():
         use |= disk_use_without(replace(topology, members=members), statuses, node)
     if full := [f"{node} to {share:.0%}" for node, share in use.items() if share > DISK_USE_MAX]:
+        advice = "Add a node" if is_lost else "Keep the node, add another one"
+        command = f"remove {name} --lost" if is_lost else f"leave {name}"
         raise BadRequest(
             f"the other disks cannot hold the data of {name}: it would fill {', '.join(full)} "
-            f"(the limit is {DISK_USE_MAX:.0%}). Keep the node, add another one or enlarge the "
-            f"disks. To accept the risk, run `kvorum leave {name} --ignore-disk-space`"
+            f"(the limit is {DISK_USE_MAX:.0%}). {advice} or enlarge the disks. To accept the "
+            f"risk, run `kvorum {command} --ignore-disk-space`"
         )
 
 

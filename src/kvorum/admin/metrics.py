@@ -20,7 +20,7 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.load.feature import LoadMonitor
 from kvorum.features.load.sizing import FULL, Sizing
-from kvorum.model.cluster.machines import machines_of
+from kvorum.model.cluster.machines import count_sharing_a_machine, machines_of
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.tables import is_internal
 from kvorum.protocol.background_scheduler import FULL_SHARE
@@ -360,6 +360,11 @@ def _places(scrape: Scrape) -> dict[str, tuple[str, str, str]]:
     }
 
 
+def _partitions_sharing_machine(scrape: Scrape) -> int:
+    region = scrape.node.driver.node.ring.view
+    return count_sharing_a_machine(region.members, (entry.owners for entry in region.partitions))
+
+
 def _peer_info(scrape: Scrape) -> Samples:
     places = _places(scrape)
     return (
@@ -667,6 +672,13 @@ COMPUTED: Final = (
         "nodes in this node's region, by state: staying (normal), leaving, or lost (being "
         "force-removed)",
         _members,
+    ),
+    MetricDefinition(
+        "partitions_sharing_machine",
+        "gauge",
+        (),
+        "partitions of this node's region that have several replicas on one machine",
+        _unlabeled(_partitions_sharing_machine),
     ),
     MetricDefinition(
         "copies_missing",

@@ -8,8 +8,9 @@ import msgspec
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.backup_status import Restorable, restorable_of
 from kvorum.admin.fault_tolerance import Margin, Tables, margin_of
+from kvorum.admin.network_partitions import NetworkPartitions
 from kvorum.admin.rebalance_progress import Moves, moves_of, moves_text
-from kvorum.admin.region_status import Region, connectivity_text, cut_off_peers, regions_of
+from kvorum.admin.region_status import Region, connectivity_text, regions_of
 from kvorum.admin.status import (
     Belief,
     NodeState,
@@ -18,6 +19,7 @@ from kvorum.admin.status import (
     beliefs_document,
     commands_of,
     faults_of,
+    peers_behind_partitions,
     problems_of,
     readable_members,
     states_of,
@@ -25,7 +27,7 @@ from kvorum.admin.status import (
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.http.openapi_schemas import No, Yes, either
-from kvorum.model.cluster.machines import machines_by_member
+from kvorum.model.cluster.machines import count_sharing_a_machine, machines_by_member
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
@@ -88,6 +90,8 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
     state: NodeState
     problems: list[str]
     faults: list[str]
+    is_cut_off: bool  # The first fault says which machines the node's machine is cut off from.
+    is_isolated: bool  # The node is not on the largest side of a network partition.
     writable: bool
     engine: str
     volatile: bool
@@ -134,6 +138,9 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
     margin: Margin
     # The number of partitions whose replicas share a machine until `kvorum spread` is run.
     crowded_partitions: int
+    # The number of partitions whose replicas share a machine for any reason, in all regions.
+    partitions_sharing_machine: int
+    network_partitions: list[str]  # Sentences such as "m2 is cut off from m1 and m3".
     moves: ShownMoves
     regions: list[Region]  # Empty if the cluster has only one region.
     regions_text: str  # Describes network partitions between regions. Empty if there are none.
@@ -182,7 +189,10 @@ def overview_document(
     tables = list(tables)
     moves = moves_of(topology, statuses)
     absent = absent_members(topology, statuses)
-    cut_off = cut_off_peers(topology, statuses)
+    splits = NetworkPartitions(topology, statuses)
+    cut_off, blamed = peers_behind_partitions(topology, statuses, splits), splits.faults()
+    isolated = splits.isolated_members()
+    owners = (entry.owners for entry in topology.partitions)
     regions = regions_of(topology, statuses)
     states, commands = states_of(topology, statuses), commands_of(statuses)
     up = available_members(topology, statuses)
@@ -190,8 +200,10 @@ def overview_document(
     return Overview(
         at_us=wall,
         topology_epoch=topology.epoch,
-        margin=margin_of(topology, tables, up, bool(outages), readable_members(statuses)),
+        margin=margin_of(topology, tables, up, bool(outages), readable_members(statuses, topology)),
         crowded_partitions=0 if plans_by_machine(topology) else crowded_partitions(topology),
+        partitions_sharing_machine=count_sharing_a_machine(topology.members, owners),
+        network_partitions=splits.sentences(),
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
         regions_text=connectivity_text(regions),
@@ -205,7 +217,14 @@ def overview_document(
                 False, states[name], _shortened(problems_of(answer)), commands.get(name, "")
             )
             if isinstance(answer, KvorumError)
-            else _node(answer, states[name], absent, cut_off.get(name, []))
+            else _node(
+                answer,
+                states[name],
+                absent,
+                cut_off[name],
+                blamed.get(name),
+                answer.member in isolated,
+            )
             for name, answer in statuses.items()
         },
     )
@@ -227,13 +246,22 @@ def last_backups(statuses: Statuses) -> LastBackups:
 
 
 def _node(
-    answer: StatusAnswer, state: NodeState, absent: list[str], cut_off: list[str]
+    answer: StatusAnswer,
+    state: NodeState,
+    absent: list[str],
+    cut_off: list[str],
+    split: str | None,
+    is_isolated: bool,
 ) -> NodeOverview:
+    """``split`` is the node's fault if its machine is cut off."""
+    first = [split] if split else []
     return NodeOverview(
         answers=True,
         state=state,
-        problems=_shortened(problems_of(answer, cut_off)),
-        faults=_shortened(faults_of(answer, [*absent, *cut_off])),
+        problems=_shortened(first + problems_of(answer, cut_off)),
+        faults=_shortened(first + faults_of(answer, [*absent, *cut_off])),
+        is_cut_off=bool(split),
+        is_isolated=is_isolated,
         uptime_us=answer.uptime,
         queued_bytes=sum(peer.queued_bytes for peer in answer.peers),
         clock_offset_us=answer.clock_offset,

@@ -11,6 +11,7 @@ from kvorum.admin.abilities import restrictions_of
 from kvorum.admin.backup_status import Restorable, restorable_of
 from kvorum.admin.capacity import Capacity, capacities_of
 from kvorum.admin.json_views import counted, duration_text
+from kvorum.admin.network_partitions import NetworkPartitions
 from kvorum.admin.rebalance_progress import (
     Moves,
     joining_members,
@@ -63,9 +64,10 @@ def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
 
     With several regions, each partition is counted once, for the region that has the fewest of its
     owners available. A region in which no node responds is ignored, because it may still be working
-    behind a network partition.
+    behind a network partition. Within a region, the owners on a cut-off machine do not count.
     """
-    up = set(_members_that_can(WRITE, statuses))
+    isolated = NetworkPartitions(topology, statuses).isolated_members()
+    up = set(_members_that_can(WRITE, statuses)) - isolated
     unreachable = unresponsive_regions(topology, statuses)
     entries_by_region = [
         entries_of(topology, region) for region in topology.regions if region not in unreachable
@@ -137,12 +139,6 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
         f"is connected to node {peer.name}, but responses from that node are overdue"
         for peer in peers
         if peer.connected and peer.silent
-    ]
-    faults += [
-        f"has postponed removing tombstones in {counted(partitions, 'partition')}, because node "
-        f"{name} did not take part in the last attempt; requests are not affected"
-        for name, partitions in answer.reaping_blocked.items()
-        if name not in absent
     ]
     if answer.records_aside:
         faults.append(
@@ -218,6 +214,13 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
     problems = faults_of(answer, absent)
     if isinstance(answer, KvorumError):
         return problems
+    # This is no fault of the node, and the message outlasts the outage of the other node.
+    problems += [
+        f"has postponed removing tombstones in {counted(partitions, 'partition')}, because node "
+        f"{name} did not take part in the last attempt; requests are not affected"
+        for name, partitions in answer.reaping_blocked.items()
+        if name not in absent
+    ]
     if answer.partitions_not_ready:
         problems.append(
             f"does not serve {answer.partitions_not_ready:,} of its partitions yet, because it "
@@ -300,14 +303,24 @@ def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
     """Return the state of each node by name.
 
     A joining node does not count as faulty, although it lacks data and may not respond at first.
+    A network partition counts against the machine that is cut off, and not against the others.
     """
     joining = joining_members(topology, statuses)
     absent = absent_members(topology, statuses)
-    cut_off = cut_off_peers(topology, statuses)
+    splits = NetworkPartitions(topology, statuses)
+    cut_off, blamed = peers_behind_partitions(topology, statuses, splits), splits.faults()
     return {
-        name: _state(answer, [*absent, *cut_off.get(name, ())], name in joining)
+        name: _state(answer, [*absent, *cut_off.get(name, ())], name in joining, name in blamed)
         for name, answer in statuses.items()
     }
+
+
+def peers_behind_partitions(
+    topology: Topology, statuses: Statuses, splits: NetworkPartitions
+) -> dict[str, list[str]]:
+    """For each node, list the nodes in the regions and on the machines that it is cut off from."""
+    by_region, by_machine = cut_off_peers(topology, statuses), splits.unreachable_peers()
+    return {name: by_region.get(name, []) + by_machine.get(name, []) for name in statuses}
 
 
 def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
@@ -324,14 +337,19 @@ def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
 
 
 def available_members(topology: Topology, statuses: Statuses) -> list[int]:
-    """Return the ids of the members that respond, accept writes, and can sync them."""
-    able = _members_that_can(WRITE | SYNC, statuses)
+    """Return the ids of the members that respond, can sync writes, and are not cut off."""
+    isolated = NetworkPartitions(topology, statuses).isolated_members()
+    able = set(_members_that_can(WRITE | SYNC, statuses)) - isolated
     return [member.id for member in topology.members if member.id in able]
 
 
-def readable_members(statuses: Statuses) -> list[int]:
-    """Return the ids of the members that serve reads, even if they refuse writes."""
-    return _members_that_can(READ, statuses)
+def readable_members(statuses: Statuses, topology: Topology | None = None) -> list[int]:
+    """Return the ids of the members that serve reads, even if they refuse writes.
+
+    With ``topology``, the members on machines that are cut off are left out.
+    """
+    isolated = NetworkPartitions(topology, statuses).isolated_members() if topology else set()
+    return [member for member in _members_that_can(READ, statuses) if member not in isolated]
 
 
 def _members_that_can(actions: int, statuses: Statuses) -> list[int]:
@@ -339,12 +357,14 @@ def _members_that_can(actions: int, statuses: Statuses) -> list[int]:
     return [answer.member for answer in answers if not restrictions_of(answer, actions)]
 
 
-def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) -> NodeState:
+def _state(
+    answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool, is_cut_off: bool
+) -> NodeState:
     if isinstance(answer, KvorumError):
         return "joins" if is_new else "no answer"
     if not answer.writable:
         return "takes no writes"
-    if faults_of(answer, absent):
+    if is_cut_off or faults_of(answer, absent):
         return "has trouble"
     if is_new or answer.partitions_coming - answer.partitions_filled > answer.partitions_owned:
         return "joins"
@@ -429,6 +449,7 @@ class Status(msgspec.Struct, forbid_unknown_fields=True):
     nodes: dict[str, Annotated[Any, either(SilentNode, SpeakingNode)]]
     restorable: Restorable | None  # None if there is no continuous backup.
     capacity: list[Capacity]  # One item for each region.
+    network_partitions: list[str]  # Sentences such as "m2 is cut off from m1 and m3".
 
 
 def status_document(topology: Topology, statuses: Statuses) -> Status:
@@ -444,6 +465,7 @@ def status_document(topology: Topology, statuses: Statuses) -> Status:
         moves=moves_of(topology, statuses),
         restorable=restorable_of(statuses),
         capacity=capacities_of(topology, statuses),
+        network_partitions=NetworkPartitions(topology, statuses).sentences(),
         nodes={
             member.name: _node_document(member, statuses[member.name], cut_off.get(member.name, ()))
             for member in topology.members

@@ -196,7 +196,18 @@ def test_dead_machine_is_one_finding_and_one_action(fake: FakeCluster) -> None:
         page.save_screenshot("dead-machine")
         fail("node-1", *fake._names[8:])
         page.wait_for_text("#headline", "Machine m3 is unreachable. Node node-1 is unreachable.")
-        fake.overview_changes = {"crowded_partitions": 493}
+        fault = {"state": "has trouble", "faults": ["is cut off from m1 and m2"]}
+        apart = fault | {"is_cut_off": True, "is_isolated": True}
+        nodes = {name: fake._node(name) for name in fake._names}
+        nodes |= {name: nodes[name] | apart for name in fake._names[8:]}
+        sentence = "m3 is cut off from m1 and m2"
+        fake.overview_changes = {"nodes": nodes, "network_partitions": [sentence]}
+        page.wait_for_text("#headline", sentence)
+        page.wait_for_text("#summary-details", "2 of 3 replicas")
+        assert (page.text("#headline"), page.texts("#actions h3")) == (f"{sentence}.", [sentence])
+        fake.overview_changes = {"partitions_sharing_machine": 1024}
+        page.wait_for_text("#actions", "Add a machine")
+        fake.overview_changes = {"crowded_partitions": 493, "partitions_sharing_machine": 493}
         page.wait_for_text("#headline", "493 partitions")
         assert page.texts("#actions code") == ["kvorum spread --nodes 10.0.0.1:7401"]
         assert page.console_messages() == []

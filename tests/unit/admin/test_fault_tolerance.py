@@ -122,3 +122,11 @@ def test_next_failure_is_that_of_a_whole_machine() -> None:
     assert impact_of_one_failure(two, [PLAIN, ATOMIC]) == {"": ""}
     assert impact_of_stopping(three, [PLAIN, ATOMIC], three.members[:4]) == ""
     assert impact_of_stopping(two, [PLAIN], two.members[:4])
+
+
+def test_strict_quorum_needs_both_machines_that_the_owners_span() -> None:
+    two, tables = machines_topology(2, 4), [PLAIN, ATOMIC, table("strict", sloppy=False)]
+    assert tables_without_quorum(two, tables, range(1, 9)) == []
+    assert tables_without_quorum(two, tables, range(1, 8)) == ["strict"]
+    assert_mentions(impact_of_one_failure(two, tables)[""], "table strict")
+    assert tables_without_quorum(machines_topology(3, 4), tables, range(1, 9)) == []

@@ -48,7 +48,8 @@ def test_missing_connections_are_not_a_problem_during_the_startup_grace_period()
     statuses = {"a": missing, "b": healthy, "c": healthy, name: alone}
     assert set(states_of(some_topology(3), statuses).values()) == {"up"}
     late = change(alone, uptime=STARTUP_GRACE_US)
-    assert states_of(some_topology(3), {**statuses, name: late})["a"] == "has trouble"
+    states = states_of(some_topology(3), {**statuses, name: late})
+    assert states == {"a": "up", "b": "has trouble", "c": "up"}, "only b is cut off"
 
 
 def test_joining_or_catching_up_node_is_not_reported_as_faulty() -> None:

@@ -8,7 +8,8 @@ const NODE_ACTIONS_MAX = 5;
 function suggestedActions() {
   const { members } = state.topology;
   const regions = unreachableRegions();
-  const troubled = members.filter(member => needsAttention(statusOf(member)) && !regions.has(member.region));
+  const troubled = members.filter(member =>
+    needsAttention(statusOf(member)) && !regions.has(member.region) && !isOnlyCutOff(member));
   const states = new Set(troubled.map(member => statusOf(member).state));
   // A machine is represented by its most urgent node.
   troubled.sort((first, second) => urgency(statusOf(second)) - urgency(statusOf(first)));
@@ -20,6 +21,11 @@ function suggestedActions() {
 
   const actions = [...regions].map(region => unreachableRegionAction(region, nodesFlag));
   actions.push(...disconnectedRegionPairs().map(pair => networkPartitionAction(pair, nodesFlag)));
+  actions.push(...state.overview.network_partitions.map(title => ({
+    title,
+    explanation: "Check the network and the firewalls between them. They catch up automatically afterwards.",
+    commands: [["Show each node's view of the others:", `kvorum status --members${nodesFlag}`]],
+  })));
   actions.push(...affected.slice(0, NODE_ACTIONS_MAX).map(item => nodeAction(item, nodesFlag)));
   if (affected.length > NODE_ACTIONS_MAX) {
     actions.push({
@@ -35,12 +41,18 @@ function suggestedActions() {
       explanation: "The loss of one machine can otherwise lose acknowledged writes or make keys unavailable.",
       commands: [["Move the replicas apart, in the background:", `kvorum spread${nodesFlag}`]],
     });
+  } else if (state.overview.partitions_sharing_machine && !state.overview.moves.coming) {
+    actions.push({
+      title: "Add a machine",
+      explanation: `It takes ${state.topology.n} machines to keep the replicas of a partition apart.`,
+      commands: [["Show what the loss of a machine would mean:", `kvorum status${nodesFlag}`]],
+    });
   }
   return actions;
 }
 
 /* Causes come before symptoms. A node that is down or refuses writes makes healthy nodes report
-   faults too, such as postponed tombstone removal. */
+   faults too, such as undelivered hints. */
 function urgency(node) {
   if (NODE_STATES[node.state].severity === "bad") return 2;
   return node.rollback_detected || node.records_aside || node.counters.quarantined ? 1 : 0;

@@ -183,7 +183,7 @@ async function renderNodes() {
 
 /* Lists the partitions that have unavailable replicas, grouped by the missing nodes and machines. */
 function renderPartitions() {
-  const members = state.topology.members.filter(member => !statusOf(member).writable);
+  const members = state.topology.members.filter(member => !servesWrites(member));
   const merged = new Set(mergeMachines(members).filter(item => item.noun === "Machine").map(item => item.name));
   const unavailable = new Map(members.map(({ id, name, machine }) => [id, merged.has(machine) ? machine : name]));
   const groups = new Map();

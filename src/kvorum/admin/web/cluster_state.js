@@ -32,6 +32,9 @@ const NODE_STATES = {
 /* A member that has just joined can be in the topology before it is in the overview. */
 const statusOf = member => state.overview.nodes[member.name] ?? { answers: false, state: "joins", problems: [] };
 const needsAttention = node => ["warn", "bad"].includes(NODE_STATES[node.state].severity);
+const servesWrites = member => statusOf(member).writable && !statusOf(member).is_isolated;
+/* Whether a network partition, which is reported separately, is the member's only fault. */
+const isOnlyCutOff = member => statusOf(member).is_cut_off && statusOf(member).faults.length === 1;
 const hasRegions = () => state.overview.regions.length > 0;
 
 /* Whether the member's machine has other nodes. The names do not tell, because a machine that began as

@@ -21,7 +21,7 @@ function checkTables() {
 
 function checkNodes() {
   const regions = unreachableRegions();
-  const members = state.topology.members.filter(member => !regions.has(member.region));
+  const members = state.topology.members.filter(member => !regions.has(member.region) && !isOnlyCutOff(member));
   const findings = regions.size ? [finding("warn", `${subject("Region", [...regions])} unreachable.`)] : [];
   for (const nodeState of ["no answer", "takes no writes", "has trouble"]) {
     const items = inState(members, nodeState);
@@ -47,6 +47,10 @@ function checkRegionLinks() {
   return disconnectedRegionPairs().map(pair => finding("warn", `Regions ${pair} cannot reach each other.`));
 }
 
+function checkMachineLinks() {
+  return state.overview.network_partitions.map(sentence => finding("warn", `${sentence}.`));
+}
+
 function checkReplicationLag() {
   const { regions } = state.overview;
   if (!regions.length) return [];
@@ -64,7 +68,7 @@ function checkNodeCount() {
 }
 
 function checkCrowding() {
-  const count = state.overview.crowded_partitions;
+  const count = state.overview.partitions_sharing_machine;
   return count ? [finding("warn", `Replicas share a machine in ${plural(count, "partition")}.`)] : [];
 }
 
@@ -105,7 +109,7 @@ function describeBackup(backup) {
 }
 
 function describeReplicas() {
-  const writable = new Set(state.topology.members.filter(member => statusOf(member).writable).map(member => member.id));
+  const writable = new Set(state.topology.members.filter(servesWrites).map(member => member.id));
   let fewest = Infinity;
   let most = 0;
   for (const [, owners] of reachablePartitions()) {
@@ -132,8 +136,8 @@ function summaryDetails() {
 }
 
 const CHECKS = [
-  checkTables, checkNodes, checkRegionLinks, checkNodeCount, checkCrowding, checkReplicationLag, checkFailedRequests,
-  checkBackup,
+  checkTables, checkNodes, checkRegionLinks, checkMachineLinks, checkNodeCount, checkCrowding, checkReplicationLag,
+  checkFailedRequests, checkBackup,
 ];
 
 function renderHealth(severity) {

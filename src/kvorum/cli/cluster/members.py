@@ -85,6 +85,11 @@ FewerCopies = Annotated[
         "the remaining nodes keep their data only in memory."
     ),
 ]
+IgnoreDiskSpace = Annotated[
+    bool,
+    "--ignore-disk-space",
+    "Proceed even if the node's data would fill the disks of the remaining nodes.",
+]
 
 
 def leave(
@@ -100,11 +105,7 @@ def leave(
     no_wait: Annotated[
         bool, "--no-wait", "Return at once instead of waiting until the removal is complete."
     ] = False,
-    ignore_disk_space: Annotated[
-        bool,
-        "--ignore-disk-space",
-        "Proceed even if the node's data would fill the disks of the remaining nodes.",
-    ] = False,
+    ignore_disk_space: IgnoreDiskSpace = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Remove a running node, machine or region from the cluster, without losing data.
@@ -267,6 +268,7 @@ def remove(
     fewer_copies: FewerCopies = False,
     incomplete: Incomplete = False,
     yes: Annotated[bool, "--yes", "With --region: do not ask for confirmation."] = False,
+    ignore_disk_space: IgnoreDiskSpace = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Force-remove a dead node, machine or region. Data stored only there is lost.
@@ -298,10 +300,13 @@ def remove(
     with connect_to(nodes) as client:
         topology = client.learn_topology()
         members = members_to_remove(topology, [name])
-        _refuse_running_nodes(client, members, name)
+        statuses = client.statuses()
+        _refuse_running_nodes(statuses, members, name)
         check_removal(topology, members, name, "lose", fewer_copies)
-        _warn_of_too_few_nodes(client, topology, members, name)
         names = [member.name for member in members]
+        if not ignore_disk_space:
+            check_disk_space(topology, statuses, name, names, is_lost=True)
+        _warn_of_too_few_nodes(client, topology, members, name)
         epoch = max(client.change_member(node, "lose", fewer_copies=fewer_copies) for node in names)
     out.json({**subject_keys(topology, [name]), "nodes": names, "epoch": epoch})
     out.line(f"{name} was declared lost; the remaining nodes are re-creating its replicas")
@@ -319,9 +324,9 @@ def _warn_of_too_few_nodes(
         out.note(Styled(f"Without {label}, {shortage}. Add a machine.", YELLOW))
 
 
-def _refuse_running_nodes(client: Client, members: Sequence[Member], label: str) -> None:
+def _refuse_running_nodes(statuses: Statuses, members: Sequence[Member], label: str) -> None:
     """Refuse to force-remove a responding node, because ``kvorum leave`` would keep its data."""
-    answers = answers_in(client.statuses())
+    answers = answers_in(statuses)
     for member in members:
         if member.name in answers:
             raise BadRequest(

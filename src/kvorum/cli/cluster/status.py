@@ -21,10 +21,10 @@ from kvorum.admin.consumer_status import (
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.hidden_tables import hidden_tables
 from kvorum.admin.json_views import counted, duration_text, table_document
+from kvorum.admin.network_partitions import NetworkPartitions
 from kvorum.admin.rebalance_progress import moves_of, moves_text
 from kvorum.admin.region_status import (
     connectivity_text,
-    cut_off_peers,
     regions_of,
     tombstone_growth_text,
 )
@@ -35,6 +35,7 @@ from kvorum.admin.status import (
     available_members,
     commands_of,
     coverage_of,
+    peers_behind_partitions,
     problems_of,
     readable_members,
     slow_members,
@@ -62,7 +63,8 @@ from kvorum.client.inspection_results import Statuses, TableDescription, answers
 from kvorum.client.sync_client import Client
 from kvorum.counters import MEANINGS
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError, SettingsInvalid
-from kvorum.model.cluster.regions import HOME, region_name
+from kvorum.model.cluster.machines import machines_of
+from kvorum.model.cluster.regions import HOME, region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
@@ -178,7 +180,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         tables,
         available_members(topology, statuses),
         bool(outages),
-        readable_members(statuses),
+        readable_members(statuses, topology),
     )
     hidden = hidden_tables(tables)
     extra_fields = {
@@ -197,16 +199,16 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     for table in hidden:
         out.note(Styled(table.warning, YELLOW))
     _show_regions(topology, statuses)
-    cut_off = cut_off_peers(topology, statuses)
+    splits = NetworkPartitions(topology, statuses)
+    cut_off = peers_behind_partitions(topology, statuses, splits)
     by_machine = has_shared_machines(topology)
     down = statuses.keys() - answers_in(statuses).keys() if by_machine else set()
     problems = {
-        name: problems_of(answer, {*cut_off.get(name, ()), *down})
-        for name, answer in statuses.items()
+        name: problems_of(answer, {*cut_off[name], *down}) for name, answer in statuses.items()
     }
     _show_nodes(topology, statuses, states, problems)
     if by_machine:
-        show_machines(topology, states)
+        show_machines(topology, states, splits.faults())
     out.line(
         f"cluster {topology.cluster_id.hex()}, topology epoch {topology.epoch}, n={topology.n}"
         f"{' in each region' if len(topology.regions) > 1 else ''}; {topology.ring_size} "
@@ -234,6 +236,8 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         out.line(_restorable_text(restorable, time()))
     _show_hints(topology, statuses)
     _show_slow_nodes(statuses)
+    for sentence in splits.sentences():
+        out.line(Styled(f"{sentence}; check the network and the firewalls between them", YELLOW))
     _show_problems(topology, statuses, states, problems)
     if members:
         _show_members(statuses)
@@ -270,6 +274,15 @@ def _show_crowding(topology: Topology) -> None:
             "unavailable. Run `kvorum spread` to move the replicas apart."
         )
         out.note(Styled(text, YELLOW))
+    for region, view in zip(topology.regions, views_of(topology), strict=True):
+        machines = len(machines_of(view.staying))
+        if machines < min(topology.n, len(view.staying)):
+            where = f" in region {region_name(region)}" if len(topology.regions) > 1 else ""
+            replicas = min(topology.n, len(view.staying))
+            text = (
+                f"{replicas} replicas share {counted(machines, 'machine')}{where}. Add a machine."
+            )
+            out.note(Styled(text, YELLOW))
 
 
 def _show_capacity(topology: Topology, statuses: Statuses) -> None:
@@ -458,7 +471,7 @@ def _cells(state: NodeState, answer: StatusAnswer | KvorumError, problems: list[
     shown = Styled(state, STYLES[state])
     if isinstance(answer, KvorumError):
         return [shown, *[""] * 5]
-    if state in ("has trouble", "up") and problems:
+    if state == "has trouble" or (state == "up" and problems):
         shown = Styled("up, see below", YELLOW)
     return [
         shown,

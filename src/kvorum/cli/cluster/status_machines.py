@@ -6,7 +6,7 @@ every node reports on every other. The JSON output is not summarized.
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from kvorum.admin.fault_tolerance import Tables, impact_of_stopping
 from kvorum.admin.json_views import counted, duration_text
@@ -33,8 +33,10 @@ def machine_names(topology: Topology) -> dict[str, str]:
     return {member.name: machine.name for machine in machines for member in machine.members}
 
 
-def show_machines(topology: Topology, states: Mapping[str, NodeState]) -> None:
-    """Print a row for each machine, ordered by region and zone."""
+def show_machines(
+    topology: Topology, states: Mapping[str, NodeState], cut_off: Container[str]
+) -> None:
+    """Print a row for each machine, ordered by region and zone. ``cut_off`` has names of nodes."""
     has_regions = len(topology.regions) > 1
     machines = sorted(
         machines_of(topology.members), key=lambda one: (one.members[0].region, one.members[0].zone)
@@ -49,7 +51,9 @@ def show_machines(topology: Topology, states: Mapping[str, NodeState]) -> None:
                 *([region_name(machine.members[0].region)] if has_regions else []),
                 ", ".join(dict.fromkeys(member.zone for member in machine.members)),
                 str(len(machine.members)),
-                _state_text([states[member.name] for member in machine.members]),
+                Styled("cut off", RED)
+                if machine.members[0].name in cut_off
+                else _state_text([states[member.name] for member in machine.members]),
             ]
             for machine in machines
         ],

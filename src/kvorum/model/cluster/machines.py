@@ -129,6 +129,17 @@ def failure_domains(members: Iterable[Member]) -> dict[int, int]:
     return domains
 
 
+def count_sharing_a_machine(members: Sequence[Member], groups: Iterable[Sequence[int]]) -> int:
+    """Return how many groups of member ids, such as partitions' owners, have two on one machine.
+
+    Unlike ``failure_domains``, this makes no exception for a region on a single machine.
+    """
+    keys = {member.id: machine_key(member) for member in members}
+    if len(set(keys.values())) == len(keys):
+        return 0
+    return sum(len({keys[member] for member in group}) < len(group) for group in groups)
+
+
 def zones_by_member(members: Sequence[Member]) -> dict[int, str]:
     """Return the zone in which each member counts, by member id.
 

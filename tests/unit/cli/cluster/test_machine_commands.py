@@ -8,7 +8,7 @@ from unittest.mock import ANY, create_autospec
 
 import pytest
 
-from kvorum.cli.cluster import members, set_node
+from kvorum.cli.cluster import clear_rollback, members, set_node
 from kvorum.cli.cluster.removal_checks import with_state
 from kvorum.cli.framework.output import out
 from kvorum.client.sync_client import Client
@@ -29,7 +29,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(out, "as_json", False)  # Later tests must not inherit --json.
     fake = create_autospec(Client)
     fake.change_member.return_value = fake.recover_topology.return_value = 7
-    for module in (members, set_node):
+    for module in (clear_rollback, members, set_node):
         monkeypatch.setattr(module, "connect_to", lambda *_, **__: nullcontext(fake))
     return fake
 
@@ -155,3 +155,23 @@ def test_grown_machine_and_its_first_node_can_each_be_named(client, command, exp
     document = json.loads(kvorum(*command.split(), "--json").out)
     assert document["nodes"] == [name for name, _ in changes(client)] == expected
     assert ("node" in document) == ("10.0.0.4 " not in command)
+
+
+def test_force_removal_checks_the_disks_of_the_survivors(client: Any) -> None:
+    serve(client, THREE, "m3-1", "m3-2", used_gb=50)
+    refused = kvorum("remove", "m3", "--lost")
+    assert (refused.code, changes(client)) == (1, [])
+    assert_mentions(refused.err, "75%", "kvorum remove m3 --lost --ignore-disk-space")
+    assert kvorum("remove", "m3", "--lost", "--ignore-disk-space").code == 0
+    serve(client, THREE, "m3-1", "m3-2", used_gb=40)
+    assert kvorum("remove", "m3", "--lost").code == 0
+
+
+def test_rollback_warnings_of_a_machine_are_cleared_together(client: Any) -> None:
+    serve(client, THREE)
+    statuses = client.statuses.return_value
+    client.status.side_effect = statuses.get
+    for name in ("m1-1", "m2-1", "m2-2"):
+        statuses[name].rollback_detected = 1
+    assert json.loads(kvorum("clear-rollback", "m2", "--json").out)["cleared"]
+    assert [call.args for call in client.clear_rollback.call_args_list] == [("m2-1",), ("m2-2",)]

@@ -17,7 +17,11 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.testing import Cluster
 from kvorum.wire.messages import PeerStatus, StatusAnswer
 from tests.support.command_line import kvorum
-from tests.support.machine_topologies import machines_topology, placed_by_node
+from tests.support.machine_topologies import (
+    grown_from_single_nodes,
+    machines_topology,
+    placed_by_node,
+)
 from tests.support.mentions import assert_mentions
 from tests.unit.admin.test_fault_tolerance import ATOMIC, PLAIN
 
@@ -53,13 +57,17 @@ def serve(client: Any, topology: Topology, apart: tuple[str, ...] = (), respond:
         member.name: replace(client.status(""), member=member.id, name=member.name)
         for member in topology.members
     }
-    healthy = statuses["m1-1"].peers[0]
+    healthy = client.status("").peers[0]
     dead = replace(healthy, connected=False, belief="dead", believed_for=HOUR_US, hints=5)
 
     def peers_of(node: str) -> list[PeerStatus]:
         return [
-            replace(dead if (node in apart) != (peer in apart) else healthy, name=peer)
-            for peer in statuses
+            replace(
+                dead if (node in apart) != (peer in apart) else healthy,
+                name=peer,
+                member=answer.member,
+            )
+            for peer, answer in statuses.items()
             if peer != node
         ]
 
@@ -106,12 +114,45 @@ def test_dead_node_is_one_message_that_does_not_suggest_starting_its_machine(cli
     assert RESTART not in message
 
 
-def test_messages_about_a_network_partition_do_not_grow_with_the_cores(client: Any) -> None:
-    serve(client, machines_topology(3, 2), M3, respond=True)
-    with_two_cores = len(messages())
+@pytest.mark.wording("the sentence that summarizes a network partition")
+@pytest.mark.parametrize("cores", [1, 2, 4])
+def test_cut_off_machine_is_one_line_and_the_others_are_healthy(client: Any, cores: int) -> None:
+    topology = grown_from_single_nodes(machines_topology(3, cores))
+    serve(client, topology, tuple(one.name for one in topology.members[cores:-cores]), respond=True)
+    result = kvorum("status")
+    assert (messages(), result.out.count("m2 is cut off from m1 and m3")) == ([], 1)
+    assert_mentions(result.out, "16 with 2 of 3 owners up")
+    assert_mentions(result.err, "remain available", "one more")
+    rows = [line.split("\t") for line in result.out.splitlines()]
+    troubled = {row[0][:2] for row in rows if "up, see below" in row or "cut off" in row}
+    assert troubled == {"m2"}
+    document = json.loads(kvorum("status", "--json").out)
+    assert document["network_partitions"] == ["m2 is cut off from m1 and m3"]
+
+
+def test_two_separated_survivors_are_an_outage_also_for_reads(client: Any) -> None:
     serve(client, THREE, M3, respond=True)
-    assert len(messages()) == with_two_cores == 8
-    assert_mentions(messages()[0], "m1-1", "m3-1", "15 similar")
+    client.statuses.return_value |= {f"m1-{core}": NoNodeReachable("down") for core in (1, 2, 3, 4)}
+    for answer in client.statuses.return_value.values():
+        for peer in getattr(answer, "peers", ()):
+            if peer.name.startswith("m1"):
+                peer.connected = False
+    result = kvorum("status")
+    assert_mentions(result.out, "Outage", "m2 is cut off from m3")
+    assert_mentions(result.err, "cannot be read")
+
+
+def test_postponed_tombstone_removal_does_not_mark_a_machine(client: Any) -> None:
+    serve(client, THREE)
+    client.statuses.return_value["m1-1"].reaping_blocked = {"m3-1": 5}
+    [message] = messages()
+    assert_mentions(message, "tombstones", "m3-1")
+    assert "m1\t10.0.0.1\tnorth\t4\tup\n" in kvorum("status").out
+
+
+def test_status_asks_for_a_machine_if_there_are_too_few(client: Any) -> None:
+    serve(client, machines_topology(2, 4))
+    assert_mentions(kvorum("status").err, "3 replicas", "2 machines", "Add a machine")
 
 
 def test_check_answers_for_the_named_machine(client: Any) -> None:

@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum.model.cluster.machines import (
+    count_sharing_a_machine,
     failure_domains,
     machine_begun_as,
     machine_named,
@@ -79,3 +80,10 @@ def test_machine_that_began_as_one_node_keeps_its_name_and_has_another(host, exp
 def test_nodes_of_a_region_on_a_single_machine_count_separately():
     members = members_of("a@h1", "b@h1", "c@h2", "d@h3@far", "e@h3@far")
     assert failure_domains(members) == {1: 1, 2: 1, 3: 3, 4: 4, 5: 5}
+
+
+def test_owners_share_a_machine_also_if_it_is_the_only_one_but_not_on_loopback():
+    groups = [(1, 2), (1, 3), (2, 3)]
+    hosts = [("h1", "h1", "h2"), ("h1",) * 3, ("127.0.0.1",) * 3]
+    clusters = [members_of(*(f"n{i}@{host}" for i, host in enumerate(each))) for each in hosts]
+    assert [count_sharing_a_machine(members, groups) for members in clusters] == [1, 3, 0]
