@@ -1,6 +1,7 @@
 """Real nodes with damaged files serve until they can refill, with and without TLS."""
 
 import os
+import shutil
 from contextlib import suppress
 
 import pytest
@@ -9,6 +10,8 @@ from kvorum.errors import KvorumError
 from kvorum.server.tls.certificates import new_cluster
 from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
+
+FOLDERS = ("engine", "store")
 
 
 @pytest.fixture
@@ -28,6 +31,11 @@ def write(cluster):
     with cluster.connect() as client:
         for value in (b"first write", b"last write"):
             client.table("default").set(value.split()[0], value, w=3, durability="all")
+
+
+def is_caught_up(client):
+    statuses = client.statuses().values()
+    return not any(isinstance(one, KvorumError) or one.partitions_behind for one in statuses)
 
 
 def stages(cluster, name):
@@ -73,3 +81,38 @@ def test_three_damaged_nodes_run_on_their_files_and_refill_one_at_a_time(cluster
             wait_until(lambda report=report: '"done"' in report.read_text(), "no refill", 60)
         with cluster.connect() as client:
             assert client.table("default").get("first", r=3).value == b"first write"
+
+
+@pytest.mark.long
+def test_records_come_back_from_the_files_that_a_node_has_kept():
+    """Follows "Old files that a node has kept" in ``docs/operate/failures.md``."""
+    with running_cluster(nodes=2, engine="lmdb", partitions=8) as cluster:
+        with cluster.connect() as client:
+            for value in (b"first write", b"last write"):
+                client.table("default").set(value.split()[0], value, w=2, durability="all")
+        node, other = cluster.processes["a"], cluster.processes["b"]
+        node.kill()
+        lose_last_write(node)
+        node.start()
+        # The node restarts after this stage, which leaves time to stop the other owner.
+        report = node.data / "store/damage.json"
+        wait_until(report.exists, "a finds no damage", 30)
+        wait_until(lambda: '"found"' not in report.read_text(), "a does not hand over", 30)
+        other.kill()
+        shutil.rmtree(other.data)
+        other.start()
+        wait_until(lambda: stages(cluster, "a") == {"a": "done"}, "a is not refilled", 30)
+        with cluster.connect() as client:
+            (damage,) = client.status("a").damage
+            assert damage.kept_folders == [f"{node.data}/{one}/unreadable" for one in FOLDERS]
+            client.table("default").set("later", b"later write", w=2)
+        assert node.stop() == 0
+        refilled = node.data.rename(node.data.with_name("a.refilled"))
+        for folder in FOLDERS:
+            (old,) = (refilled / folder / "unreadable").iterdir()
+            shutil.copytree(old, node.data / folder)
+        node.start()
+        with cluster.connect() as client:
+            wait_until(lambda: is_caught_up(client), "a does not catch up", 30)
+            found = client.table("default").get_many(["first", "later"], r=2)
+            assert [one.value for one in found] == [b"first write", b"later write"]

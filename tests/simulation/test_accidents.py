@@ -8,7 +8,8 @@ from kvorum.admin.availability import _outage_seen_by
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.protocol.health.handover import Handover
-from kvorum.protocol.health.survey import RefillSurvey, Verdict
+from kvorum.protocol.health.survey import RefillSurvey
+from kvorum.protocol.health.verdict import Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.simulation import checker_of
 from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_pair, draw_repair
@@ -56,7 +57,7 @@ def test_rolled_back_node_keeps_the_records_that_a_refilling_owner_has_not_recei
 
 def refills_without_a_handover(patch):
     patch.setattr(Handover, "is_finished", lambda self: True)
-    patch.setattr(RefillSurvey, "verdict", lambda self, responses: Verdict.REFILL)
+    patch.setattr(RefillSurvey, "conclude", lambda self, responses: Verdict.REFILL)
 
 
 def stays_down_until_all_owners_are_up(patch):

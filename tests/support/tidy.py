@@ -29,6 +29,7 @@ RELEASE_COMMITS = (
     "2fed12b",
     "278733f",
     "1149973",
+    "3f3b308",
 )
 # The releases whose nodes can run in one cluster with current nodes.
 SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("278733f") :]

@@ -178,6 +178,12 @@ def damage_text(answer: StatusAnswer, damage: DamageStatus) -> str:
         damage.stage,
         "it still uses them, so data may be missing or outdated until it can refill itself",
     )
+    if damage.kept_folders and damage.stage == "done":
+        outcome = (
+            "it has new files, but keeps the old ones, because they may have the last replica of "
+            f"some writes; recover or delete {' and '.join(damage.kept_folders)} as the manual "
+            'describes under "Old files that a node has kept"'
+        )
     found = datetime.fromtimestamp(damage.found_at, UTC)
     return (
         f"found at {found:%Y-%m-%d %H:%M} UTC that its files were damaged ({damage.reason}); "

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Protocol
 
 import structlog
 
@@ -27,7 +27,8 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.protocol.health.repair import Repair, RepairState
-from kvorum.protocol.health.survey import RefillSurvey, Verdict
+from kvorum.protocol.health.survey import Outcome_co, RefillSurvey, Survey
+from kvorum.protocol.health.verdict import Verdict
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.node import Node
 from kvorum.server.disk.ballast import release_for_start
@@ -35,6 +36,7 @@ from kvorum.server.disk.damaged_files import MEMBERS_FILE, DamagedFiles
 from kvorum.server.disk.datadir import STORE_FOLDER, DataDamaged, cannot_use
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.environment import ServerEnvironment
+from kvorum.storage.damage_report import RepairStage
 from kvorum.storage.engine import RECOVERY_ADVICE, EngineDamaged, EngineFailed
 from kvorum.storage.store import Store
 
@@ -42,9 +44,16 @@ EXIT_NOT_NOW: Final = 1
 # Set in a process that has executed itself again after it had reported being ready.
 WAS_READY_VARIABLE: Final = "_KVORUM_WAS_READY"
 
-# Each runs a survey until the node need not wait any longer, and passes obstacles to the callback.
+# Runs a survey until the node need not wait any longer, and passes obstacles to the callback.
 RunSurvey = Callable[[RefillSurvey, Callable[[str], None]], Verdict]
-AwaitSurvey = Callable[[RefillSurvey, Callable[[str], None]], Awaitable[Verdict]]
+
+
+class AwaitSurvey(Protocol):
+    """Like ``RunSurvey``, for any survey of a running node."""
+
+    def __call__(
+        self, survey: Survey[Outcome_co], on_obstacles: Callable[[str], None], /
+    ) -> Awaitable[Outcome_co]: ...
 
 
 class DamageRepair(Repair):
@@ -58,6 +67,7 @@ class DamageRepair(Repair):
         self._topology = topology  # The newest one that is known to be in the directory.
         self._obstacles = ""  # The ones that were logged last.
         self.was_ready = False
+        self._is_refilled = asyncio.Event()
         self._writing: asyncio.Future[None] | None = None
 
     # Before the node runs.
@@ -116,13 +126,26 @@ class DamageRepair(Repair):
             raise cannot_use(self._data, error) from error
         return node
 
-    async def hand_over(self, env: ServerEnvironment, await_survey: AwaitSurvey) -> None:
-        """Stop the node once the other owners do not need its files, or cannot use them."""
+    async def run_survey(self, env: ServerEnvironment, await_survey: AwaitSurvey) -> None:
+        """Ask the other owners what the stage of the repair requires, and act on the outcome.
+
+        A damaged node stops once they do not need its files, or cannot use them. A node that is
+        being refilled finds out whether it may delete its old files.
+        """
         if self.survey is not None:
             verdict = await await_survey(self.survey, self._log_obstacles)
-            if not env.stop_wanted.is_set():
+            if self.survey is not None and not env.stop_wanted.is_set():
                 self.on_verdict(verdict)
                 env.stop_wanted.set()
+        elif self.report.stage is RepairStage.REFILLING:
+            await self._is_refilled.wait()
+            if self.source_check is not None:
+                # The obstacles in the responses concern a handover, which is over.
+                outcome = await await_survey(self.source_check, lambda obstacles: None)
+                try:
+                    self.on_sources_checked(outcome)
+                except OSError as error:  # The files stay aside, and the next start asks again.
+                    self._log.warning("damaged_files_kept", reason=str(error))
 
     def _on_damage(
         self, store: Store, env: ServerEnvironment, first: Topology, reason: str
@@ -158,6 +181,8 @@ class DamageRepair(Repair):
         if self._writing is not None and not self._writing.done():
             return
         job = self.advance_refill(partial(summary_of, node))
+        if self.source_check is not None:
+            self._is_refilled.set()
         if job is None and is_newer(node.ring.topology, self._topology) and node.store.writable:
             job = partial(self._save_topology, node.ring.topology)
         if job is not None:

@@ -226,9 +226,6 @@ class Exemption(Enum):
 
     # Known faults.
 
-    # In the accident runs, a node that was being refilled when another node lost writes counts as a
-    # lost disk.
-    REFILL_FROM_EMPTY_NODE = KnownFault("a refill from an empty node deletes the last replica")
     # A row that a bare engine hides in the engine tests. In simulations, a wrong hint or Raft log
     # entry that neither a scrub nor a restart has found.
     UNNOTICED_DAMAGE = KnownFault(

@@ -16,7 +16,7 @@ from kvorum.storage.identity import DirectoryDamaged
 from kvorum.storage.wal_replay import WalCorrupt, WalTooNew
 
 DAMAGE_FILE: Final = "damage.json"
-FORMAT: Final = 1
+FORMAT: Final = 2
 REASON_LENGTH_MAX: Final = 500
 # Files that return wrong rows after this many verifications are not used any more.
 VERIFICATIONS_MAX: Final = 3
@@ -37,6 +37,20 @@ class RepairStage(Enum):
     DONE = "done"
 
 
+class Source(msgspec.Struct, frozen=True, array_like=True):
+    """The store of a member at the time when it vouched for the data of the damaged files."""
+
+    member: int
+    store_id: str  # This id and the nonce are hexadecimal.
+    start_count: int
+    nonce: str
+    corrupt_rows: int  # The number that the member had found since that start.
+
+
+# Groups of sources. The sources of one group each had all data of the same partitions.
+Sources = tuple[tuple[Source, ...], ...]
+
+
 class DamageReport(msgspec.Struct, frozen=True):
     """The latest damage of a data directory."""
 
@@ -51,6 +65,29 @@ class DamageReport(msgspec.Struct, frozen=True):
     archives: bool = False
     # How often the files have returned wrong rows although the node had verified them at its start.
     relapses: int = 0
+    # The owners that have vouched for the files. These may be deleted once a source of each group
+    # has supplied the new ones (``protocol/health/source_check.py``). Format 1 lacks this field.
+    sources: Sources | None = None
+    # The same for the files of earlier refills, if this damage has interrupted one.
+    earlier_sources: Sources = ()
+
+    @property
+    def needed_sources(self) -> Sources:
+        """The sources of all files that are set aside. An empty group stands for unknown ones."""
+        if self.sources is not None:
+            return self.earlier_sources + self.sources
+        # Compatibility with data of 3f3b308: it set files aside without recording their sources.
+        has_set_aside = self.stage in (RepairStage.CONFIRMED, RepairStage.REFILLING)
+        return ((),) if has_set_aside and not self.archives else ()
+
+    @property
+    def has_two_sources(self) -> bool:
+        """Whether two owners have just vouched for each partition of the files that are set aside.
+
+        The data then outlasts the loss of one more disk, even if the files are deleted at once.
+        """
+        needed, latest = self.needed_sources, self.sources or ()
+        return bool(needed) and all(len(group) > 1 and group in latest for group in needed)
 
     @property
     def is_in_place(self) -> bool:
@@ -80,16 +117,24 @@ class DamageReport(msgspec.Struct, frozen=True):
         if self.is_in_place:
             return msgspec.structs.replace(self, refills=recent)
         reason = reason[:REASON_LENGTH_MAX].encode(errors="replace").decode()
-        return DamageReport(FORMAT, RepairStage.FOUND, reason, max(now, 1), engine, recent)
+        report = DamageReport(FORMAT, RepairStage.FOUND, reason, max(now, 1), engine, recent)
+        return msgspec.structs.replace(report, sources=(), earlier_sources=self.needed_sources)
 
-    def confirmed(self, now: int, archives: bool) -> "DamageReport":
-        refills = (*self.refills, now)
+    def confirmed(self, now: int, archives: bool, sources: Sources) -> "DamageReport":
         return msgspec.structs.replace(
-            self, stage=RepairStage.CONFIRMED, refills=refills, archives=archives
+            self,
+            format=FORMAT,
+            stage=RepairStage.CONFIRMED,
+            refills=(*self.refills, now),
+            archives=archives,
+            sources=sources,
         )
 
-    def at(self, stage: RepairStage) -> "DamageReport":
-        return msgspec.structs.replace(self, stage=stage)
+    def refilling(self) -> "DamageReport":
+        return msgspec.structs.replace(self, stage=RepairStage.REFILLING)
+
+    def done(self) -> "DamageReport":
+        return msgspec.structs.replace(self, stage=RepairStage.DONE, sources=(), earlier_sources=())
 
 
 def read_damage_report(files: FileSystem) -> DamageReport:

@@ -4,7 +4,8 @@ import pytest
 
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.protocol.health.survey import INTACT, ROUNDS_BEFORE_REPLACING, RefillSurvey, Verdict
+from kvorum.protocol.health.survey import INTACT, RefillSurvey
+from kvorum.protocol.health.verdict import ROUNDS_BEFORE_REPLACING, Files, Verdict
 from kvorum.simulator.runtime import machine as machines
 from kvorum.testing import Cluster
 from kvorum.wire.messages import ROLE_DAMAGED, RefillResponse
@@ -17,10 +18,10 @@ ALL, NONE = b"\xff" * 128, b""
 class StuckNode:
     """A running node whose handover cannot finish."""
 
-    obstacle, can_finish = "", False
+    obstacle = ""
 
     def __init__(self, can_serve):
-        self.can_serve = can_serve
+        self.files = Files.PARTLY_READABLE if can_serve else Files.FAILED
 
     def interrupt(self):
         pass
@@ -41,8 +42,10 @@ def verdict_after_the_timeout(topology, node, first, third, text="is busy"):
         member: RefillResponse(code, text, False, encode_topology(topology), complete)
         for member, (code, complete) in {1: first, 3: third}.items()
     }
-    survey = RefillSurvey(topology, 2, "a bad block", node)
-    return [survey.verdict(responses) for _ in range(ROUNDS_BEFORE_REPLACING + 1)][-1]
+    survey = RefillSurvey(topology, 2, "a bad block", lambda: True, node)
+    return [survey.conclude(responses) for _ in range(ROUNDS_BEFORE_REPLACING + 1)][
+        -1
+    ] or Verdict.WAIT
 
 
 @pytest.mark.parametrize(
@@ -68,8 +71,8 @@ def test_bitmap_applies_to_the_partitions_of_a_later_region():
     topology = Cluster(regions=("eu", "us"))._world.founding
     complete = ALL[: topology.ring_size // 8]
     response = RefillResponse(INTACT, "is busy", False, encode_topology(topology), complete)
-    survey = RefillSurvey(topology, 4, "a bad block")
-    verdicts = [survey.verdict({5: response}) for _ in range(ROUNDS_BEFORE_REPLACING + 1)]
+    survey = RefillSurvey(topology, 4, "a bad block", lambda: True)
+    verdicts = [survey.conclude({5: response}) for _ in range(ROUNDS_BEFORE_REPLACING + 1)]
     assert verdicts[-1] is Verdict.REPLACE
 
 

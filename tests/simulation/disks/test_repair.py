@@ -11,7 +11,7 @@ from kvorum.testing import Cluster
 from tests.simulation.disks.test_damage import Damaged, count_stored, write_on_a_alone
 from tests.simulation.mistakes import repair as mistakes
 from tests.support.accidents.files import WatchedFiles
-from tests.support.accidents.plans import FILE_OPERATIONS, draw_repair
+from tests.support.accidents.plans import FILE_OPERATIONS, Accident, AccidentPlan, draw_repair
 from tests.support.accidents.run import Run
 
 pytestmark = pytest.mark.long
@@ -59,7 +59,7 @@ def test_repair_survives_a_power_loss_between_any_two_file_operations(monkeypatc
     [
         (mistakes.gives_up_the_last_replica_after_a_timeout, "lost", 374),
         (mistakes.replays_an_old_log_over_a_newer_engine, "lost", 77),
-        (mistakes.deletes_the_old_files_before_the_refill_ends, "early deletion", 9),
+        (mistakes.deletes_the_old_files_before_the_refill_ends, "early deletion", 11),
         (mistakes.deletes_archived_files, "early deletion", 1),
     ],
 )
@@ -68,6 +68,16 @@ def test_mistake_is_caught(mistake, check, seed):
         mistake(patch)
         assert check in map(checker_of, Run(draw_repair(seed)).run())
     assert Run(draw_repair(seed)).run() == []
+
+
+@pytest.mark.pure
+def test_deletion_after_a_refill_from_an_empty_disk_is_caught():
+    accidents = (Accident("hidden row", "a"), Accident("new disk", "b", 5))
+    plan = AccidentPlan(1, 2, accidents, stalls_refills=True)
+    with pytest.MonkeyPatch.context() as patch:
+        mistakes.trusts_a_source_that_has_lost_its_data(patch)
+        assert "lost" in map(checker_of, Run(plan).run())
+    assert Run(plan).run() == []
 
 
 def test_unreadable_raft_log_is_sent_again_while_the_refill_must_wait(monkeypatch):

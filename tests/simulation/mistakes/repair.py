@@ -3,17 +3,27 @@
 ``tests/simulation/disks/test_repair.py`` shows that accident seeds catch each of them.
 """
 
-from kvorum.protocol.health import repair
+from kvorum.protocol.health import repair, source_check
 from kvorum.protocol.health.handover import Handover
 from kvorum.protocol.health.survey import RefillSurvey
+from kvorum.protocol.health.verdict import Files
 from kvorum.storage import store
 from tests.simulation.mistakes.core import Patch
 
 
 def gives_up_the_last_replica_after_a_timeout(patch: Patch) -> None:
-    is_intact = property(lambda self: not self._core.store.buffer.damage)
-    patch.setattr(Handover, "can_finish", is_intact)
-    patch.setattr(RefillSurvey, "_has_sources", lambda self, responses: True)
+    def files(self: Handover) -> Files:
+        store = self._core.store
+        if store.failed:
+            return Files.FAILED
+        return Files.PARTLY_READABLE if store.buffer.damage else Files.READABLE
+
+    patch.setattr(Handover, "files", property(files))
+    patch.setattr(RefillSurvey, "_has_replicas", lambda self, responses, members: True)
+
+
+def trusts_a_source_that_has_lost_its_data(patch: Patch) -> None:
+    patch.setattr(source_check, "is_unharmed", lambda source, response: True)
 
 
 def replays_an_old_log_over_a_newer_engine(patch: Patch) -> None:

@@ -4,13 +4,14 @@ The rule is that callers are never worse off after a reaction than without it. E
 by what a client has seen:
 
 - ``lost``: A key keeps its acknowledged write or delete, unless accidents have touched as many of
-  its replicas as acknowledged it. A record that a node has set aside for review is not lost.
+  its replicas as acknowledged it. A record that a node has set aside for review is not lost, and
+  neither is one in the files that a node keeps and reports because a source of its refill failed.
 - ``unavailable``: A key can be read and written while enough replicas are running and intact.
 - ``worse``: A key that could be read just after the accidents can be read after the reactions too.
 - ``status``: A table that status calls available serves all keys that no accident has touched.
 - ``unhealed``: Once the accidents have ended, every damaged node refills itself.
 - ``early deletion``: A node deletes its old files only when it has their records again, or has no
-  room for both. It never deletes archived files.
+  room for both while two other nodes have them. It never deletes archived files.
 
 Three seeds in ten stress the repair of damaged files instead: they damage up to three disks, crash
 the process between file operations, and stall refills for longer than every timeout.
@@ -18,6 +19,7 @@ the process between file operations, and stall refills for longer than every tim
 These are the reactions, and what each waits for so that it does no harm:
 
 - Refill of a damaged node: All other owners have compared their records with it, and synced them.
+- Deletion of the old files: An owner that vouched for each partition has lost nothing since.
 - Replacement of files that cannot be opened: Each partition has another complete replica. The files
   are kept unless all owners had caught up.
 - Copying a corrupt row again: Nothing, because it discards no intact row.

@@ -44,7 +44,8 @@ class Faults:
         self.touched = defaultdict(set)  # By the key of a row, the nodes on which it is damaged.
         self.unreadable_logs = defaultdict(set)  # The nodes, by the partition of the Raft log.
         self.lost_logs = set()  # The nodes that may have lost any write.
-        self.emptied = set()  # The nodes that were being refilled when another lost writes.
+        # The nodes that were being refilled when another lost writes. They must keep old files.
+        self.without_source = set()
         self._worn = set()  # The nodes that have reached their limit of refills.
         self._first_rows, self._first_logs = {}, {}
         self._stalls_refills = plan.stalls_refills
@@ -145,7 +146,8 @@ class Faults:
         plan.faults = faults
 
     def _lose_writes(self, machine, damage):
-        self.emptied |= {one.member for one in self._world.machines.values() if _is_refilling(one)}
+        machines = self._world.machines.values()
+        self.without_source |= {one.member for one in machines if _is_refilling(one)}
         machine.kill()
         self.lost_logs.add(machine.member)
         self.forgetful.add(machine.member)

@@ -3,10 +3,13 @@
 from contextlib import nullcontext
 
 from kvorum.model.keyspace import SPACE_RECORDS
-from kvorum.protocol.health.repair import ARCHIVE_FOLDER
+from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
+from kvorum.protocol.inspection.status import summary_of
 from kvorum.simulator.runtime.damage_repair import ENGINE, RESTART_US, SimulatedFiles
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.filesystem import LogFile
+
+OLD_FOLDERS = (ASIDE_FOLDER, ARCHIVE_FOLDER)
 
 
 class WatchedFiles(SimulatedFiles):
@@ -15,10 +18,11 @@ class WatchedFiles(SimulatedFiles):
     def __init__(self, machine, crashes=(), loses_power=False, has_room=True):
         """``crashes`` has the number of operations that succeed before each crash."""
         super().__init__(machine)
-        self.crashes, self._loses_power, self._has_room = list(crashes), loses_power, has_room
+        self.crashes, self._loses_power, self.is_roomy = list(crashes), loses_power, has_room
         self._crashed = None  # The repair of the process that has crashed last.
         self.set_aside_at = -1
         self._old_keys = set()
+        self._engines = {}  # The keys of each engine that was set aside, by its subfolder.
         self.deleted_early = set()  # The keys that the node lacked when it deleted their old files.
         self.has_deleted_archive = False
         machine.repair.files = machine.repair.current._files = self
@@ -45,6 +49,7 @@ class WatchedFiles(SimulatedFiles):
         self.step()
         if folder == ENGINE:
             self.set_aside_at = self._machine.world.schedule.now
+            self._engines.setdefault(subfolder, set()).update(self._machine.engine.records)
             if not subfolder.startswith(ARCHIVE_FOLDER):
                 self._old_keys |= {
                     key for key in self._machine.engine.records if key[:1] == SPACE_RECORDS
@@ -56,14 +61,36 @@ class WatchedFiles(SimulatedFiles):
         super().sync(folder, subfolder)
 
     def has_room(self, folders):
-        return self._has_room
+        return self.is_roomy
+
+    def archive(self, folder):
+        self.step()
+        super().archive(folder)
+        if folder == ENGINE:
+            self._old_keys = set()
+
+    def are_reported(self):
+        """Return whether the node's status mentions old files, as far as the node runs."""
+        process = self._machine.process
+        damage = summary_of(process.node).damage if process else []
+        return not process or any(one.kept_folders or one.stage != "done" for one in damage)
+
+    def keeps(self, key):
+        """Return whether a key's record is in old files that are still on the machine's disk."""
+        disk = self._machine.disk
+        for subfolder, keys in self._engines.items():
+            name = subfolder.partition("/")[2]
+            files = [one for parent in OLD_FOLDERS for one in disk.names_in(f"{parent}/{name}")]
+            if files and (key in keys or any(key[1:] in disk.read(one) for one in files)):
+                return True
+        return False
 
     def delete(self, folder, subfolder):
         self.step()
         if subfolder.startswith(ARCHIVE_FOLDER):
             self.has_deleted_archive |= bool(self._machine.disk.names_in(subfolder))
         elif folder == ENGINE:
-            if self._has_room:
+            if self.is_roomy:
                 self.deleted_early |= {
                     key for key in self._old_keys if not self._machine.stored(key)
                 }

@@ -11,6 +11,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
+from kvorum.protocol.health.verdict import Reason
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.damage_repair import RESTART_US
 from kvorum.storage.damage_report import RepairStage
@@ -195,6 +196,7 @@ class Run:
         for _ in range(HEALING_SECONDS):
             if not self._unhealed():
                 break
+            self._make_room()
             self.cluster.sleep(1)
         for text in self._unhealed():
             self.fail(f"unhealed: {text}")
@@ -204,6 +206,12 @@ class Run:
             options = {} if name == "atomic" else {"r": min(3, len(self.world.machines))}
             for key, value in self._read(name, **options).items():
                 self._check_value(name, key, value)
+
+    def _make_room(self):
+        """Enlarge the disks of nodes that refuse to rely on a single other replica."""
+        for member, files in self.faults.files.items():
+            survey = self.world.all_machines[member].repair.current.survey
+            files.is_roomy |= survey is not None and survey.reason is Reason.NO_ROOM
 
     def _check_deletions(self):
         for member, files in self.faults.files.items():
@@ -279,12 +287,16 @@ class Run:
         acknowledged, use = 1 if name == "one" else 2, self.world.exemptions.use
         if value == expected or use(Exemption.LOST_REPLICAS.when(len(damaged) >= acknowledged)):
             return
-        aside = SPACE_ASIDE + self._row_key(name, key)
-        if expected is not None and any(one.stored(aside) for one in self.world.running):
-            return
-        was_emptied = len(damaged | self.faults.emptied) >= acknowledged
-        if not use(Exemption.REFILL_FROM_EMPTY_NODE.when(was_emptied)):
+        if expected is None or not self._is_recoverable(self._row_key(name, key)):
             self.fail(f"lost: {name} {key} is {value!r} instead of {expected!r}")
+
+    def _is_recoverable(self, row_key):
+        """Return whether a node keeps a record for an operator, and its status says so."""
+        if any(one.stored(SPACE_ASIDE + row_key) for one in self.world.running):
+            return True
+        faults = self.faults
+        watched = [files for one, files in faults.files.items() if one in faults.without_source]
+        return any(files.keeps(row_key) and files.are_reported() for files in watched)
 
     def _available_in_status(self):
         """Return the tables that neither ``kvorum status`` nor the metrics call unavailable."""

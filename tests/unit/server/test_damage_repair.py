@@ -4,6 +4,7 @@ import os
 import shutil
 import sys
 from contextlib import closing
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -11,18 +12,25 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, SettingsInvalid
 from kvorum.protocol.health.repair import RepairState
-from kvorum.protocol.health.survey import Verdict
+from kvorum.protocol.health.source_check import OldFiles
+from kvorum.protocol.health.verdict import Verdict
 from kvorum.server import damage_repair
 from kvorum.server.damage_repair import DamageRepair
 from kvorum.server.disk import damaged_files
 from kvorum.server.disk.datadir import DataDamaged, open_data
 from kvorum.server.disk.filesystem import DiskFolder
-from kvorum.storage.damage_report import DamageReport, RepairStage, write_damage_report
+from kvorum.storage.damage_report import DamageReport, RepairStage, Source, write_damage_report
 from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
 
 FLUSHED, LOGGED = b"\4flushed", b"\4logged"
+B, C = (Source(member, f"0{member}", 1, "ff", 0) for member in (2, 3))
+
+
+def conclude(verdict, sources, survey, on_obstacles):
+    survey.sources = sources if verdict is Verdict.REFILL else ()
+    return verdict
 
 
 class Directory:
@@ -50,7 +58,7 @@ class Directory:
     def lose_engine(self):
         os.truncate(self.path / "engine/data.mdb", 100)
 
-    def prepare(self, verdict=Verdict.REFILL):
+    def prepare(self, verdict=Verdict.REFILL, sources=((B, C),)):
         """Open the directory as a starting node does."""
         self.repair = DamageRepair(self.path, self.topology, 1, NodeConfig())
         while True:
@@ -58,7 +66,19 @@ class Directory:
                 self.open().close(0)
                 return
             except DataDamaged as damage:
-                self.repair.prepare_start(damage, lambda *_: verdict)
+                self.repair.prepare_start(damage, partial(conclude, verdict, sources))
+
+    def finish_refill(self, outcome):
+        """Return the part of the node that describes the damage in status."""
+        core = Mock()
+        self.repair.attach(core)
+        refilled = Mock(partitions_behind=0, partitions_not_ready=0, logs_behind=0, peers=[Mock()])
+        self.repair.advance_refill(lambda: refilled)
+        self.repair.on_sources_checked(outcome)
+        while self.repair.state is not RepairState.INTACT:
+            if job := self.repair.advance_refill(lambda: refilled):
+                job()
+        return core.refills
 
     def contents(self):
         opened = self.open()
@@ -169,9 +189,40 @@ def test_unreadable_files_outlast_their_refill_and_later_ones(directory):
     directory.prepare(Verdict.REPLACE)
     assert directory.contents() == ("lmdb", None)
     assert directory.repair.state is RepairState.REFILLING
-    refilled = Mock(partitions_behind=0, partitions_not_ready=0, logs_behind=0, peers=[Mock()])
-    directory.repair.advance_refill(lambda: refilled)()
+    directory.finish_refill(OldFiles.DELETE)
     assert [file.stat().st_size for file in directory.path.glob("*/unreadable/*/data.mdb")] == [100]
+
+
+def test_kept_files_outlast_later_refills_and_show_in_status_until_they_are_deleted(directory):
+    for outcome in (OldFiles.KEEP, OldFiles.DELETE):
+        directory.fill()
+        directory.lose_engine()
+        directory.prepare()
+        refills = directory.finish_refill(outcome)
+    assert len(list(directory.path.glob("engine/unreadable/*/data.mdb"))) == 1
+    assert not list(directory.path.glob("*/damaged"))
+    folders = [str(directory.path / name / "unreadable") for name in ("engine", "store")]
+    assert refills.kept_folders == folders
+    directory.prepare()
+    directory.repair.attach(core := Mock())
+    assert core.refills.kept_folders == folders
+    for folder in folders:
+        shutil.rmtree(folder)
+    directory.repair.advance_refill(Mock())
+    assert core.refills.kept_folders == []
+
+
+def test_second_damage_during_a_refill_keeps_the_sources_of_the_first_files(directory, monkeypatch):
+    directory.fill()
+    directory.lose_engine()
+    directory.prepare()
+    directory.fill()
+    directory.lose_engine()
+    later = tuple(Source(member, "new disk", 1, "ee", 0) for member in (2, 3))
+    monkeypatch.setattr(damaged_files, "free_disk_bytes", lambda path: 4096)
+    directory.prepare(sources=(later,))
+    assert directory.repair.stored_report().needed_sources == ((B, C), later)
+    assert len(list(directory.path.glob("engine/damaged/*/data.mdb"))) == 2
 
 
 def test_single_node_starts_with_what_it_has_or_refuses(tmp_path):
@@ -202,12 +253,15 @@ def test_node_at_its_limit_of_refills_runs_on_its_files_or_refuses_to_start(dire
     assert len(list(directory.path.glob("engine/damaged/*/data.mdb"))) == 3
 
 
-def test_damaged_files_are_deleted_first_if_the_disk_has_no_room_for_both(directory, monkeypatch):
+@pytest.mark.parametrize(("sources", "are_kept"), [((B, C), False), ((B,), True)])
+def test_files_without_room_are_deleted_first_only_if_two_other_nodes_have_the_data(
+    directory, monkeypatch, sources, are_kept
+):
     monkeypatch.setattr(damaged_files, "free_disk_bytes", lambda path: 4096)
     directory.fill()
     directory.lose_engine()
-    directory.prepare()
-    assert not list(directory.path.glob("*/damaged"))
+    directory.prepare(sources=(sources,))
+    assert bool(list(directory.path.glob("*/damaged"))) == are_kept
     assert directory.contents() == ("lmdb", None)
 
 

@@ -6,6 +6,7 @@ them, starting at a time when all of them accept writes.
 """
 
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.verdict import Files
 
 
 class Handover:
@@ -35,12 +36,11 @@ class Handover:
         return bool(core.stale_copies.count) and (self.had_last_replica or not is_rolled_back)
 
     @property
-    def can_serve(self) -> bool:
-        return not self._core.store.failed
-
-    @property
-    def can_finish(self) -> bool:
-        return self.can_serve and not self._core.store.buffer.has_unreadable_records
+    def files(self) -> Files:
+        store = self._core.store
+        if store.failed:
+            return Files.FAILED
+        return Files.PARTLY_READABLE if store.buffer.has_unreadable_records else Files.READABLE
 
     def interrupt(self) -> None:
         self._owners, self._was_finished = [], False

@@ -20,6 +20,10 @@ class Refills:
         self._core = core
         # The report of this node's own damage, which the runtime maintains.
         self.report = DamageReport()
+        # The folders with old files that only an operator may delete, and the damage that was found
+        # last. The runtime maintains them too.
+        self.kept_folders: list[str] = []
+        self.last_report = DamageReport()
         # The partitions that are incomplete only for lack of records, so that no vote is missing.
         self.lost_only_records: set[int] = set()
         # For each damaged member, the time of its last question and the damage that it named.
@@ -71,7 +75,8 @@ class Refills:
         code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
         topology = encode_topology(core.ring.topology)
         complete = b"" if core.store.failed else core.partitions.complete_flags
-        return RefillResponse(code, problem, not problem, topology, complete)
+        start, corrupt_rows = core.handshakes.own_start(), core.store.buffer.quarantine_count
+        return RefillResponse(code, problem, not problem, topology, complete, start, corrupt_rows)
 
     def _has_found_corruption(self, member: int) -> bool:
         """Return whether this node has quarantined a row since a member's previous question."""
@@ -118,9 +123,9 @@ class Refills:
             if core.env.now - asked_at < PEER_DAMAGE_SHOWN.us
             and (member := core.ring.member(number)) is not None
         ]
-        if report.found_at:
-            damage.append(
-                DamageStatus(core.name, report.stage.value, report.reason, report.found_at)
-            )
+        if report.found_at or self.kept_folders:
+            shown = report if report.found_at else self.last_report
+            stage, kept = shown.stage.value, self.kept_folders
+            damage.append(DamageStatus(core.name, stage, shown.reason, shown.found_at, kept))
         status.damage, status.damage_found = damage, report.found_at
         status.unrepaired_nodes = sum(one.is_unrepaired for one in damage)

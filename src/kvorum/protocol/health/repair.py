@@ -7,10 +7,12 @@ other damage, it is unknown what else the files lack or contain, so the node pro
    it has computed from the damaged read is logged or sent.
 2. It starts again, verifies all its records (``store_check.py``), and serves them for as long as
    necessary. It never waits for another node in order to serve.
-3. It asks the other owners whether they are complete (``survey.py``). Once they all are, it runs
-   anti-entropy with each, because it may have the only replica of a write (``handover.py``).
+3. It asks the other owners whether they are complete (``survey.py``, ``verdict.py``). Once they all
+   are, it runs anti-entropy with each, because only it may have some write (``handover.py``).
 4. It stops, sets its files aside, and starts like a node with a new disk, which neither votes nor
-   counts toward read quorums until it has caught up. It then deletes the old files.
+   counts toward read quorums until it has caught up.
+5. It deletes the old files if the owners that vouched for them have not lost data in the meantime
+   (``source_check.py``). Otherwise it keeps the files for an operator, and its status says so.
 
 The server and the simulator both run this state machine, and supply only files, connections and
 restarts. Each process has a new ``Repair``, which resumes at the stage in the stored report. Any
@@ -25,12 +27,15 @@ from typing import Final, Protocol
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.handover import Handover
+from kvorum.protocol.health.source_check import OldFiles, SourceCheck
 from kvorum.protocol.health.store_check import check_store
-from kvorum.protocol.health.survey import RefillSurvey, Verdict, is_only_owner, is_refilled
+from kvorum.protocol.health.survey import RefillSurvey, is_only_owner, is_refilled
+from kvorum.protocol.health.verdict import Files, Verdict
 from kvorum.storage.damage_report import (
     DAMAGE_FILE,
     DamageReport,
     RepairStage,
+    Sources,
     read_damage_report,
     write_damage_report,
 )
@@ -53,7 +58,9 @@ class RepairState(Enum):
     GIVEN_UP = auto()  # It can neither use its files nor refill itself.
     SETTING_ASIDE = auto()
     REFILLING = auto()
-    DELETING = auto()  # It has received all data, and deletes the files that it has set aside.
+    CHECKING_SOURCES = auto()  # It has caught up, and asks whether it has copied the right disks.
+    DELETING = auto()  # It deletes the files that it has set aside.
+    FINISHING = auto()  # It has deleted or archived those files.
 
 
 class RepairFiles(Protocol):
@@ -82,7 +89,13 @@ class RepairFiles(Protocol):
         """Make the moves into a subfolder durable."""
 
     def has_room(self, folders: list[str]) -> bool:
-        """Return whether the disks can hold new files beside those in ``ASIDE_FOLDER``."""
+        """Return whether the disks can hold new files beside the old ones, wherever those are."""
+
+    def archive(self, folder: str) -> None:
+        """Durably move the contents of ``ASIDE_FOLDER``, if any, into ``ARCHIVE_FOLDER``."""
+
+    def archives(self, engine: str) -> list[str]:
+        """Return the paths of those folders named ``ARCHIVE_FOLDER`` that are not empty."""
 
     def delete(self, folder: str, subfolder: str) -> None:
         """Delete a subfolder if it exists. This may be called from any thread."""
@@ -106,9 +119,12 @@ class Repair:
         self.report = DamageReport()
         # The runtime runs this survey in the states HANDING_OVER and WAITING.
         self.survey: RefillSurvey | None = None
+        # The runtime runs this survey in the state CHECKING_SOURCES.
+        self.source_check: SourceCheck | None = None
         self._core: Core | None = None
         self._handover: Handover | None = None
         self._verdict = Verdict.WAIT
+        self._sources: Sources = ()  # The owners that have vouched in this process.
 
     @property
     def tolerates_damage(self) -> bool:
@@ -124,7 +140,7 @@ class Repair:
             return read_damage_report(store)
 
     def _enter(self, state: RepairState, report: DamageReport, is_stored: bool = True) -> None:
-        self.state, self.report, self.survey = state, report, None
+        self.state, self.report, self.survey, self.source_check = state, report, None, None
         if self._core is not None:
             self._core.refills.report = report
         if is_stored:
@@ -135,6 +151,9 @@ class Repair:
         """Return whether refills are enabled, and there are files to replace and other owners."""
         is_enabled = self._refills_max > 0 and self._files.has_files(engine)
         return is_enabled and not is_only_owner(topology, self._me)
+
+    def _has_room(self) -> bool:
+        return self._files.has_room(self._files.folders(self.report.engine))
 
     # Before the node runs.
 
@@ -153,14 +172,15 @@ class Repair:
             self._enter(RepairState.VERIFYING, report, has_source)
         elif has_source and not self.is_at_limit:
             self.state = RepairState.WAITING
-            self.survey = RefillSurvey(topology, self._me, report.reason)
+            self.survey = RefillSurvey(topology, self._me, report.reason, self._has_room)
         else:
             self.state = RepairState.GIVEN_UP
 
     def on_verdict(self, verdict: Verdict) -> None:
         """Act on the survey. The runtime then stops the node, or opens the new files."""
         assert verdict is not Verdict.WAIT
-        self._verdict, self.survey = verdict, None
+        assert self.survey is not None
+        self._verdict, self._sources, self.survey = verdict, self.survey.sources, None
         if self.state is RepairState.WAITING:
             self._confirm()
             self._set_aside()
@@ -168,7 +188,8 @@ class Repair:
             self.state = RepairState.STOPPING
 
     def _confirm(self) -> None:
-        report = self.report.confirmed(self._now_seconds(), self._verdict is Verdict.REPLACE)
+        archives = self._verdict is Verdict.REPLACE
+        report = self.report.confirmed(self._now_seconds(), archives, self._sources)
         self._enter(RepairState.SETTING_ASIDE, report)
 
     def _set_aside(self) -> None:
@@ -182,11 +203,11 @@ class Repair:
                 if name != DAMAGE_FILE:
                     files.move(folder, name, subfolder)
             files.sync(folder, subfolder)
-        has_room = files.has_room(folders)
-        if not has_room:
+        deletes_first = report.has_two_sources and not self._has_room()
+        if deletes_first:
             self._delete_old_files()
-        self._enter(RepairState.REFILLING, report.at(RepairStage.REFILLING))
-        self._warn("refill_started", keeps_damaged_files=has_room)
+        self._enter(RepairState.REFILLING, report.refilling())
+        self._warn("refill_started", keeps_damaged_files=not deletes_first)
 
     # While the node runs.
 
@@ -201,14 +222,18 @@ class Repair:
             else:
                 self.state, self._handover = RepairState.HANDING_OVER, Handover(core)
                 topology, reason = core.ring.topology, self.report.reason
-                self.survey = RefillSurvey(topology, self._me, reason, self._handover)
+                self.survey = RefillSurvey(
+                    topology, self._me, reason, self._has_room, self._handover
+                )
         elif (report := self.stored_report()).stage is RepairStage.REFILLING:
             self._enter(RepairState.REFILLING, report, False)
+        elif report.found_at:
+            self._show_archives(report)
 
     def on_damage(self, reason: str, engine: str, topology: Topology, was_misled: bool) -> bool:
         """React to damage in an open store. Return whether the process must restart at once."""
         # A second verification masks the records that have become unreadable since the first.
-        is_stuck = self._handover is not None and not self._handover.can_finish
+        is_stuck = self._handover is not None and self._handover.files is not Files.READABLE
         if not self.report.is_in_place:
             report = self.stored_report().found(reason, self._now_seconds(), engine)
         elif was_misled or (is_stuck and not self.report.relapses):
@@ -239,15 +264,42 @@ class Repair:
 
     def advance_refill(self, status: Callable[[], StatusAnswer]) -> Callable[[], None] | None:
         """Finish a refill in steps. A returned job must run to its end before the next call."""
+        core = self._core
+        assert core is not None
         if self.state is RepairState.REFILLING and is_refilled(status()):
-            self.state = RepairState.DELETING
+            self.state = RepairState.CHECKING_SOURCES
+            self.source_check = SourceCheck(core.ring, self._me, self.report.needed_sources)
+        elif self.state is RepairState.DELETING:
+            self.state = RepairState.FINISHING
             return self._delete_old_files
-        if self.state is RepairState.DELETING and self._core is not None:
+        elif self.state is RepairState.FINISHING:
             seconds = self._now_seconds() - self.report.found_at
-            self._core.env.report("refill_finished", seconds=seconds)
+            core.env.report("refill_finished", seconds=seconds)
             with suppress(OSError):  # The next start then finishes the refill again.
-                self._enter(RepairState.INTACT, self.report.at(RepairStage.DONE))
+                self._enter(RepairState.INTACT, self.report.done())
+            self._show_archives(self.report)
+        elif core.refills.kept_folders:
+            self._show_archives(core.refills.last_report)  # An operator may have deleted them.
         return None
+
+    def on_sources_checked(self, outcome: OldFiles) -> None:
+        """Act on the check of the sources, unless new damage has interrupted the refill."""
+        if self.state is not RepairState.CHECKING_SOURCES:
+            return
+        self.source_check = None
+        if outcome is OldFiles.DELETE:
+            self.state = RepairState.DELETING
+            return
+        for folder in self._files.folders(self.report.engine):
+            self._files.archive(folder)
+        self.state = RepairState.FINISHING
+        if folders := self._files.archives(self.report.engine):
+            self._warn("damaged_files_kept", folders=folders)
+
+    def _show_archives(self, report: DamageReport) -> None:
+        assert self._core is not None
+        refills = self._core.refills
+        refills.kept_folders, refills.last_report = self._files.archives(report.engine), report
 
     def _delete_old_files(self) -> None:
         try:

@@ -1,18 +1,13 @@
 """The survey in which a damaged node asks whether it may give up its files (``repair.py``).
 
-If several owners are damaged, they refill one at a time, in the order of their ids.
-
-A node that cannot use its files has nothing to serve or hand over. It refills at once if all other
-owners have compared their records with its own. Otherwise it waits briefly, and then starts with
-new files, but never deletes the old ones. So does a node whose unreadable records keep anti-entropy
-from finishing. **No wait overrides the rule that each partition has another complete replica.**
+This module turns the responses of the other owners into the facts on which ``verdict.py`` decides.
 
 The question is a ``Hello`` with its own role, and the response is a kind of ``Reject``. A node can
 therefore ask and respond without a store, and without seeming to be up.
 """
 
-from enum import Enum, auto
-from typing import Final, Protocol
+from collections.abc import Callable, Container
+from typing import Final, Protocol, TypeVar
 
 from kvorum.model.cluster.lost_regions import is_newer
 from kvorum.model.cluster.topology import (
@@ -21,22 +16,41 @@ from kvorum.model.cluster.topology import (
     Topology,
     decode_topology,
 )
+from kvorum.protocol.health.verdict import Facts, Files, Reason, Verdict, decide
 from kvorum.protocol.replicas.partition_state import is_set
+from kvorum.storage.damage_report import Source, Sources
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import ROLE_DAMAGED, Hello, RefillResponse, StatusAnswer
 
-# A node that cannot hand over its data gives the other owners this many rounds to vouch for it.
-ROUNDS_BEFORE_REPLACING: Final = 20
 # The code of a response from a member that is neither damaged nor being refilled.
 INTACT: Final = "intact"
 
+Outcome_co = TypeVar("Outcome_co", covariant=True)
 
-class Verdict(Enum):
-    """What a damaged node does next."""
 
-    WAIT = auto()  # The files may have data that no other owner has.
-    REFILL = auto()
-    REPLACE = auto()  # The node cannot hand over its data, so it archives its files and refills.
+class Survey(Protocol[Outcome_co]):
+    """Questions that the runtime asks in rounds, until the responses lead to an outcome."""
+
+    @property
+    def members(self) -> list[Member]:
+        """The members to ask."""
+
+    @property
+    def obstacle(self) -> str:
+        """What the survey waits for, or an empty string if the responses say it all."""
+
+    def question(self, member: int) -> Hello: ...
+
+    def respond(self, hello: Hello) -> RefillResponse | None:
+        """Return the response to another damaged node, or None for any other caller."""
+
+    def conclude(self, responses: dict[int, RefillResponse]) -> Outcome_co | None:
+        """Judge the responses of one round, by member id. None calls for another round."""
+
+
+def question_for(topology: Topology, me: int, member: int, damage: str = "") -> Hello:
+    versions = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION)
+    return Hello(*versions, ROLE_DAMAGED, topology.cluster_id, me, member, damage=damage)
 
 
 def stores_records(entry: PartitionEntry, member: int) -> bool:
@@ -69,12 +83,7 @@ class RunningNode(Protocol):
     had_last_replica: bool
 
     @property
-    def can_serve(self) -> bool:
-        """Whether the store still accepts writes."""
-
-    @property
-    def can_finish(self) -> bool:
-        """Whether the store can be read and written well enough for anti-entropy to finish."""
+    def files(self) -> Files: ...
 
     def interrupt(self) -> None:
         """Disregard the comparisons so far, because an owner may be missing writes."""
@@ -87,21 +96,31 @@ class RefillSurvey:
     """The questions of a damaged node. The runtime delivers them in rounds."""
 
     def __init__(
-        self, topology: Topology, me: int, reason: str, node: RunningNode | None = None
+        self,
+        topology: Topology,
+        me: int,
+        damage: str,
+        has_room: Callable[[], bool],
+        node: RunningNode | None = None,
     ) -> None:
-        """``node`` is None if the files cannot be used."""
+        """``has_room`` tells whether old and new files fit. ``node`` is None without a store."""
         # The newest topology that this node or a responding member knows.
         self.topology = topology
         self._me = me
-        self._reason = reason
+        self._damage = damage
+        self._has_room = has_room
         self._node = node
-        self._waited_rounds = 0
-        # Whether the last round has shown that only an operator can decide to give up the files.
-        self.needs_operator = False
+        self._last_chances = 0
+        # The reason for the verdict of the last round.
+        self.reason = Reason.NO_RESPONSE
+        # After the verdict ``REFILL``, the owners that have vouched for this node's data.
+        self.sources: Sources = ()
 
     @property
     def obstacle(self) -> str:
-        """The data of this node that keeps it from refilling, or an empty string."""
+        """What keeps this node from refilling, if the responses of the owners do not say it."""
+        if self.reason.needs_operator:
+            return self.reason.value
         return "" if self._node is None else self._node.obstacle
 
     @property
@@ -116,16 +135,9 @@ class RefillSurvey:
         return {owner for entry in shared for owner in entry.owners} - {self._me}
 
     def question(self, member: int) -> Hello:
-        return Hello(
-            PROTOCOL_VERSION_MIN,
-            PROTOCOL_VERSION,
-            ROLE_DAMAGED,
-            self.topology.cluster_id,
-            self._me,
-            member,
-            # A running node reports its damage in its own status.
-            damage=self._reason if self._node is None else "",
-        )
+        # A running node reports its damage in its own status.
+        damage = self._damage if self._node is None else ""
+        return question_for(self.topology, self._me, member, damage)
 
     def respond(self, hello: Hello) -> RefillResponse | None:
         """Return the response to another damaged node, or None for any other caller."""
@@ -134,59 +146,103 @@ class RefillSurvey:
             return None
         return RefillResponse(ROLE_DAMAGED, "has damaged files too", False, b"")
 
-    def verdict(self, responses: dict[int, RefillResponse]) -> Verdict:
-        """Judge the responses of one round, by member id."""
-        known = {
-            member: decode_topology(response.topology)
-            for member, response in responses.items()
-            if response.topology
-        }
-        for topology in known.values():
-            if is_newer(topology, self.topology):
-                self.topology = topology
-        self.needs_operator = is_only_owner(self.topology, self._me)
-        if self.needs_operator:
-            return Verdict.WAIT
-        owners = self._other_owners()
-        given = {member: one for member, one in responses.items() if member in owners or not owners}
-        # An owner with an older topology may have vouched for other partitions.
-        current = {member for member in known if known[member].epoch == self.topology.epoch}
-        are_complete = (
-            bool(current) and owners <= current and all(one.is_complete for one in given.values())
-        )
-        damaged = [member for member, one in given.items() if one.code != INTACT]
-        node = self._node
-        if node is not None and owners <= current and not self._has_sources(given):
-            node.had_last_replica = True
-        if node is None:
-            if are_complete:
-                return Verdict.REFILL
-        elif not are_complete or any(member < self._me for member in damaged):
-            node.interrupt()
-        elif node.advance(sorted(owners)):
-            return Verdict.REFILL
-        # If two nodes cannot use their files, those may have the only replicas of a write, and an
-        # operator may be able to save them.
-        self.needs_operator = not all(given[member].topology for member in damaged)
-        should_replace = bool(given) and not self.needs_operator
-        if node is not None and node.can_serve:
-            should_replace &= not node.can_finish and owners <= given.keys()
-            # Of two damaged nodes, only one may rely on the other's replica.
-            current -= {member for member in damaged if member < self._me}
-        if should_replace and not self._has_sources({one: responses[one] for one in current}):
-            # The incomplete owners wait for this node. One with a failed store may yet recover, and
-            # so may one with an older topology, if it can learn the current one from another.
-            is_final = owners <= (current or known.keys())
-            is_final &= all(one.complete != b"" for one in given.values())
-            should_replace, self.needs_operator = False, is_final
-        self._waited_rounds = self._waited_rounds + 1 if should_replace else 0
-        return Verdict.REPLACE if self._waited_rounds > ROUNDS_BEFORE_REPLACING else Verdict.WAIT
+    def conclude(self, responses: dict[int, RefillResponse]) -> Verdict | None:
+        """Judge the responses of one round, by member id. None means that the node must wait."""
+        epochs = self._learn_topologies(responses)
+        facts = self._facts(responses, epochs)
+        if self._node is not None and not facts.is_only_owner:
+            is_handed_over = self._hand_over(self._node, facts, responses, epochs)
+            facts = facts._replace(is_handed_over=is_handed_over)
+        verdict, self.reason = decide(facts)
+        self._last_chances = self._last_chances + 1 if self.reason is Reason.LAST_CHANCE else 0
+        if verdict is Verdict.REFILL:
+            self.sources = self._sources(responses)
+        return None if verdict is Verdict.WAIT else verdict
 
-    def _has_sources(self, responses: dict[int, RefillResponse]) -> bool:
+    def _learn_topologies(self, responses: dict[int, RefillResponse]) -> dict[int, int]:
+        """Adopt the newest topology. Return the epoch of each member that has an open store."""
+        epochs = {}
+        for member, response in responses.items():
+            if response.topology:
+                topology = decode_topology(response.topology)
+                epochs[member] = topology.epoch
+                if is_newer(topology, self.topology):
+                    self.topology = topology
+        return epochs
+
+    def _current(self, epochs: dict[int, int]) -> set[int]:
+        """Return the members with the newest topology. Others may vouch for other partitions."""
+        return {member for member, epoch in epochs.items() if epoch == self.topology.epoch}
+
+    def _facts(self, responses: dict[int, RefillResponse], epochs: dict[int, int]) -> Facts:
+        files = Files.UNUSABLE if self._node is None else self._node.files
+        owners, current = self._other_owners(), self._current(epochs)
+        given = {one.id: responses[one.id] for one in self.members if one.id in responses}
+        damaged = {member for member, response in given.items() if response.code != INTACT}
+        earlier = {member for member in damaged if member < self._me}
+        # Of two damaged nodes that both serve their files, only the one with the lower id may rely
+        # on the other's replica.
+        reliable = current - earlier if files.are_served else current
+        # An owner with an older topology can learn the current one only from another owner.
+        is_each_final = owners <= (reliable or epochs.keys())
+        has_failed_store = any(response.complete == b"" for response in given.values())
+        all_vouch = all(response.is_complete for response in given.values())
+        has_single_source = any(len(group) < 2 for group in self._sources(given))
+        return Facts(
+            files=files,
+            is_only_owner=is_only_owner(self.topology, self._me),
+            any_owner_responds=bool(given),
+            all_owners_respond=owners <= given.keys(),
+            all_owners_vouch=bool(current) and owners <= current and all_vouch,
+            earlier_owner_is_damaged=bool(earlier),
+            owner_is_unusable=not damaged <= epochs.keys(),
+            has_other_replicas=self._has_replicas(responses, reliable),
+            owner_may_recover=has_failed_store or not is_each_final,
+            lacks_room_for_second_copy=all_vouch and has_single_source and not self._has_room(),
+            last_chances=self._last_chances,
+        )
+
+    def _hand_over(
+        self,
+        node: RunningNode,
+        facts: Facts,
+        responses: dict[int, RefillResponse],
+        epochs: dict[int, int],
+    ) -> bool:
+        """Advance or interrupt the handover. Return whether it has finished."""
+        owners = self._other_owners()
+        if owners <= self._current(epochs) and not self._has_replicas(responses, owners):
+            node.had_last_replica = True
+        if facts.may_hand_over:
+            return node.advance(sorted(owners))
+        node.interrupt()
+        return False
+
+    def _has_replicas(self, responses: dict[int, RefillResponse], members: Container[int]) -> bool:
         """Return whether each partition of this node has a complete replica on these members."""
         size = self.topology.ring_size  # The entries are listed region by region.
         return all(
-            any(_has_replica(responses[one], at % size) for one in entry.owners if one in responses)
+            any(_has_replica(responses[one], at % size) for one in entry.owners if one in members)
             for at, entry in enumerate(self.topology.partitions)
             if stores_records(entry, self._me)
+        )
+
+    def _owner_groups(self) -> list[tuple[int, ...]]:
+        """Return each set of members that are together the other owners of some partition."""
+        shared = [entry for entry in self.topology.partitions if stores_records(entry, self._me)]
+        return sorted({tuple(sorted(set(entry.owners) - {self._me})) for entry in shared})
+
+    def _sources(self, responses: dict[int, RefillResponse]) -> Sources:
+        # Compatibility with 3f3b308: its nodes do not identify their stores, so they are no
+        # sources, and the old files are kept if a partition has no other owner.
+        known = {
+            member: Source(
+                member, start.store_id.hex(), start.start_count, start.nonce.hex(), one.corrupt_rows
+            )
+            for member, one in responses.items()
+            if (start := one.start) is not None
+        }
+        return tuple(
+            tuple(known[member] for member in group if member in known)
+            for group in self._owner_groups()
         )

@@ -2,12 +2,12 @@
 
 import os
 import shutil
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
 from kvorum.operating_system import free_disk_bytes, sync_directory
-from kvorum.protocol.health.repair import ASIDE_FOLDER
+from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
 from kvorum.server.disk.ballast import BALLAST_FILE
 from kvorum.server.disk.datadir import STORE_FOLDER, engine_folder
 from kvorum.server.disk.engine_registry import find_engine
@@ -51,8 +51,26 @@ class DamagedFiles:
 
     def has_room(self, folders: list[str]) -> bool:
         files = [file for folder in folders for file in Path(folder, ASIDE_FOLDER).rglob("*")]
-        size = sum(file.lstat().st_blocks * 512 for file in files)
+        files += [Path(folder, name) for folder in folders for name in self.names(folder)]
+        size = 0
+        for file in files:
+            with suppress(FileNotFoundError):  # A running engine replaces its files.
+                size += file.lstat().st_blocks * 512
         return all(free_disk_bytes(folder) >= ROOM_FACTOR * size for folder in folders)
+
+    def archive(self, folder: str) -> None:
+        aside, archive = Path(folder, ASIDE_FOLDER), Path(folder, ARCHIVE_FOLDER)
+        if aside.is_dir():
+            make_folder(str(archive))
+            for files in sorted(aside.iterdir()):
+                os.replace(files, archive / files.name)
+            sync_directory(str(archive))
+            aside.rmdir()
+            sync_directory(folder)
+
+    def archives(self, engine: str) -> list[str]:
+        archives = [Path(folder, ARCHIVE_FOLDER) for folder in self.folders(engine)]
+        return [str(archive) for archive in archives if any(archive.glob("*"))]
 
     def delete(self, folder: str, subfolder: str) -> None:
         if Path(folder, subfolder).exists():

@@ -1,7 +1,7 @@
 """Runs the survey of a damaged node over sockets (``protocol/health/survey.py``).
 
-The node has no store at this point. It listens only so that other damaged nodes learn of its state,
-and closes all other connections at once.
+A node without a store listens only so that other damaged nodes learn of its state, and
+closes all other connections at once.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from kvorum.client.net.tls import node_of
 from kvorum.durations import REFILL_SURVEY_INTERVAL
 from kvorum.model.cluster.node_names import certifies
 from kvorum.model.cluster.topology import Member
-from kvorum.protocol.health.survey import RefillSurvey, Verdict
+from kvorum.protocol.health.survey import Outcome_co, Survey
 from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.wire.codec import MessageInvalid, decode_hello, decode_reply, encode
 from kvorum.wire.framing import HANDSHAKE_BYTES_MAX, FrameInvalid, FrameReader
@@ -30,11 +30,11 @@ _FAILURES: Final = (OSError, EOFError, FrameInvalid, MessageInvalid)
 
 
 async def await_verdict(
-    survey: RefillSurvey,
+    survey: Survey[Outcome_co],
     sockets: list[socket.socket],
     security: "Security | None",
     on_obstacles: Callable[[str], None],
-) -> Verdict:
+) -> Outcome_co:
     """Repeat the survey until the node need not wait any longer."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -52,7 +52,7 @@ async def await_verdict(
             members = survey.members
             replies = await asyncio.gather(*(_ask(survey, member, security) for member in members))
             by_member = list(zip(members, replies, strict=True))
-            verdict = survey.verdict(
+            verdict = survey.conclude(
                 {one.id: reply for one, reply in by_member if isinstance(reply, RefillResponse)}
             )
             obstacles = [f"node {one.name} {reply.text}" for one, reply in by_member if reply.text]
@@ -60,7 +60,7 @@ async def await_verdict(
                 obstacles.append(survey.obstacle)
             if obstacles:
                 on_obstacles("; ".join(obstacles))
-            if verdict is not Verdict.WAIT:
+            if verdict is not None:
                 return verdict
             await asyncio.sleep(REFILL_SURVEY_INTERVAL.us / 1_000_000)
     finally:
@@ -68,7 +68,7 @@ async def await_verdict(
             server.close()
 
 
-async def _ask(survey: RefillSurvey, member: Member, security: "Security | None") -> Reject:
+async def _ask(survey: Survey[object], member: Member, security: "Security | None") -> Reject:
     """Return a member's response. Its text completes a sentence that begins with the member."""
     contexts: list[ssl.SSLContext | None] = [] if security is None else [security.contexts.outbound]
     if security is None or security.plain_too:
@@ -84,7 +84,7 @@ async def _ask(survey: RefillSurvey, member: Member, security: "Security | None"
 
 
 async def _exchange(
-    survey: RefillSurvey,
+    survey: Survey[object],
     member: Member,
     context: ssl.SSLContext | None,
     security: "Security | None",

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.durations import REFILL_SURVEY_INTERVAL
-from kvorum.protocol.health.repair import ARCHIVE_FOLDER, Repair, RepairState
-from kvorum.protocol.health.survey import RefillSurvey, Verdict
+from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER, Repair, RepairState
+from kvorum.protocol.health.survey import Survey
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.disk import Disk
@@ -63,6 +63,15 @@ class SimulatedFiles:
 
     def has_room(self, folders: list[str]) -> bool:
         return self._machine.disk.free_space() > 0
+
+    def archive(self, folder: str) -> None:
+        disk = self._machine.disk
+        for name in disk.names_in(ASIDE_FOLDER) if folder != ENGINE else ():
+            disk.rename(name, ARCHIVE_FOLDER + name.removeprefix(ASIDE_FOLDER))
+        disk.sync_folder()
+
+    def archives(self, engine: str) -> list[str]:
+        return [ARCHIVE_FOLDER] if self._machine.disk.names_in(ARCHIVE_FOLDER) else []
 
     def delete(self, folder: str, subfolder: str) -> None:
         for name in self._machine.disk.names_in(subfolder) if folder != ENGINE else ():
@@ -169,6 +178,12 @@ class SimulatedRepair:
             job()
         if process.stopping is None:
             self._ask()
+            check = self.current.source_check
+            if check is not None and (outcome := check.conclude(self._responses(check))):
+                try:
+                    self.current.on_sources_checked(outcome)
+                except OSError as error:  # The next start asks again.
+                    self._machine.note(f"cannot archive its files: {error}")
         if self.current.state is RepairState.STOPPING:
             process.schedule.after(0, self._machine.stop)
 
@@ -177,17 +192,19 @@ class SimulatedRepair:
         machine, survey = self._machine, self.current.survey
         if survey is None:
             return
-        responses = {member.id: self._response(survey, member.id) for member in survey.members}
-        verdict = survey.verdict({member: one for member, one in responses.items() if one})
-        if verdict is not Verdict.WAIT:
+        if verdict := survey.conclude(self._responses(survey)):
             self.current.on_verdict(verdict)
             machine.start()
-        elif survey.needs_operator and machine.process is None:
+        elif survey.reason.needs_operator and machine.process is None:
             self._blocked_rounds += 1
             if self._blocked_rounds > BLOCKED_ROUNDS_MAX or not machine.world.plan.inside:
                 self._call_operator()
 
-    def _response(self, survey: RefillSurvey, member: int) -> RefillResponse | None:
+    def _responses(self, survey: Survey[object]) -> dict[int, RefillResponse]:
+        responses = {member.id: self._response(survey, member.id) for member in survey.members}
+        return {member: one for member, one in responses.items() if one}
+
+    def _response(self, survey: Survey[object], member: int) -> RefillResponse | None:
         me, world = self._machine.member, self._machine.world
         peer, path = world.all_machines.get(member), world.network.path
         if peer is None or peer.paused or path(me, member).cuts or path(member, me).cuts:

@@ -168,3 +168,7 @@ class RefillResponse(Reject, tag=400):
     topology: bytes  # The member's topology document, or empty if its store is not open.
     # A bitmap of the partitions of which the member has a complete replica.
     complete: bytes | None = None
+    # The member's store, and the number of corrupt rows that it has found since that start. They
+    # show later whether it may have lost the data that it vouched for.
+    start: StoreStart | None = None
+    corrupt_rows: int = 0

@@ -144,6 +144,8 @@ class DamageStatus(msgspec.Struct, array_like=True):
     stage: str
     reason: str
     found_at: int = 0  # In seconds since 1970, or 0 if another node reports the damage.
+    # The folders with old files that may have the last replica of some writes.
+    kept_folders: list[str] = msgspec.field(default_factory=list)
 
     @property
     def is_unrepaired(self) -> bool:
