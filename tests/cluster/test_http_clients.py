@@ -1,5 +1,6 @@
 """The HTTP API with clients that we did not write: Chromium, Node.js, Go and Python packages."""
 
+import os
 import socket
 import subprocess
 import sys
@@ -157,3 +158,31 @@ def test_event_reader_keeps_its_connection_and_misses_nothing_when_it_breaks(
                 write(f"connected{number}-{each}")
             assert lines().count("open") == connections
         assert "earlier" not in lines()
+
+
+def output_of(*command, **options):
+    return subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE, **options).stdout
+
+
+@requires("node")
+def test_node_program_of_the_manual_chains_conditional_writes_and_a_long_poll(nodes, tmp_path):
+    manual = (Path(__file__).parents[2] / "docs" / "reference" / "http.md").read_text()
+    (tmp_path / "seats.mjs").write_text(manual.partition("// seats.mjs\n")[2].partition("```")[0])
+    printed = output_of("node", tmp_path / "seats.mjs", nodes.http_url("a")).splitlines()
+    assert printed == ["404 204 412 conflict", "cleo"]
+    assert all(f"`{line}`" in manual for line in printed)
+
+
+@requires("go")
+def test_go_program_chains_conditional_writes_and_long_polls(nodes):
+    with nodes.connect(timeout_seconds=60) as client:
+        client.create_table("go", resolution="atomic")
+    environment = os.environ | {"CGO_ENABLED": "0"}
+    printed = output_of("go", "run", PROGRAMS / "etags.go", nodes.http_url("a"), env=environment)
+    assert printed.splitlines() == [
+        "conditional writes: 404 204 204 412 204 204",
+        "poll after a put: 304, waited: true",
+        "poll after a delete: 404, waited: true",
+        "poll during a put: 200 pen",
+        "keep-alive: timeout=75",
+    ]

@@ -174,9 +174,9 @@ class HttpExchange(ABC):
             self.close = True
             ending = b"Connection: close\r\n\r\n"
         elif self.version_1_0:
-            ending = b"Connection: keep-alive\r\n\r\n"
+            ending = b"Connection: keep-alive\r\n" + server.keep_alive_line + b"\r\n"
         else:
-            ending = b"\r\n"
+            ending = server.keep_alive_line + b"\r\n"
         if status == 204 or status == 304:
             self.output = STATUS_LINES[status] + server.date_line() + fields + ending
         else:

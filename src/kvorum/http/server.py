@@ -60,6 +60,9 @@ class HttpServer(ABC):
         self.hosts_known: dict[bytes, None] = {}
         self._open: dict[HttpConnection, None] = {}
         self._body_bytes = 0  # Total body size of all requests that are being received or executed.
+        # Clients that know the idle timeout do not send a request just as the node closes the
+        # connection.
+        self.keep_alive_line = b"Keep-Alive: timeout=%d\r\n" % (config.http_idle_timeout_ms // 1000)
         self._date_second = -1
         self._date_line = b""
         self._timeout_timer: asyncio.TimerHandle | None = None

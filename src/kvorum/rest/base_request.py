@@ -144,8 +144,8 @@ class StreamedRequest(NodeRequest):
             fields += b"Transfer-Encoding: chunked\r\n"
         if self.close or self.api.closing:
             self.close = True
-            fields += b"Connection: close\r\n"
         self._has_head = True
+        fields += b"Connection: close\r\n" if self.close else self.api.keep_alive_line
         self.connection.write(STATUS_LINES[200] + self.api.date_line() + fields + b"\r\n")
 
     def _write_part(self, data: bytes, is_last: bool = False) -> None:

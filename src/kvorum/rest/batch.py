@@ -265,12 +265,9 @@ def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None
         outcome.siblings = [sibling_document(sibling) for sibling in siblings]
     if found.known:
         outcome.context = to_base64url(found.context).decode()
-    if found.values:
-        dots = b"".join(sibling.dot for sibling in siblings)
-        if found.resolution == Resolution.ATOMIC:
-            # In an atomic table the clock field holds a Raft log index, not a time.
-            dots, outcome.time = b"", msgspec.UNSET
-        outcome.etag = etag_of(found.context, dots).decode()
+    if found.resolution == Resolution.ATOMIC:
+        outcome.time = msgspec.UNSET  # The clock field holds a Raft log index, not a time.
+    outcome.etag = etag_of(found).decode()
     outcome.replicas = [names.of(member) for member in found.replicas]
     outcome.coordinator = names.of(found.coordinator)
     if found.may_miss_acknowledged:

@@ -104,7 +104,7 @@ def refuse_conditions(headers: Headers, conditions: tuple[bytes, ...] = CONDITIO
                 "conditional_write",
                 f"{name.decode()} is not supported for this request. Only atomic tables support "
                 "conditional writes: send 'If-None-Match: *', or If-Match with a single ETag "
-                "from a GET. Other tables accept every write and keep concurrent values as "
+                "from a GET or PUT. Other tables accept every write and keep concurrent values as "
                 "siblings. In those tables, use X-Kvorum-Context to specify which values a "
                 "write replaces",
             )

@@ -89,11 +89,11 @@ class WaitingGet(KeyGet):
     def _is_unchanged(self, answer: HttpResponse) -> bool:
         if self._condition is None:
             return answer.status == 404
-        # A response with siblings (status 300) is never converted to 304 Not Modified, so compare
-        # the ETags here.
-        if answer.status == 300:
+        # Only a response with status 200 is converted to 304 Not Modified, so compare the ETags of
+        # siblings (300) and of a missing value (404) here. A missing value does not match "*".
+        if answer.status == 300 or (answer.status == 404 and self._condition.strip() != b"*"):
             etag = answer.fields.partition(b"\r\nETag: ")[2].partition(b"\r\n")[0]
-            return etag_matches(self._condition, etag)
+            return bool(etag) and etag_matches(self._condition, etag)
         return answer.status == 304
 
     @override

@@ -2,8 +2,11 @@
 
 The response to a get has status 200 with the value as its body, 300 with all siblings, or 404. If a
 single value has a concurrent delete as its sibling, the status is 200 and a header reports the
-delete. The ETag is a hash of the key's context and the dots of its current versions. It is the same
-on every node and for every representation, which is why it is a weak ETag.
+delete.
+
+In an atomic table, the ETag is the key's context, so that it can be used in If-Match. In other
+tables, it is a hash of the context and of the current versions. It is the same on every node and
+for every representation, which is why it is a weak ETag.
 """
 
 from collections.abc import Callable
@@ -14,11 +17,12 @@ from struct import Struct
 from typing import Final
 
 import msgspec
+from xxhash import xxh3_128_digest
 
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.arguments import BYTES
 from kvorum.client.ops.requests import decode_conflict, decode_failure, decode_found
-from kvorum.client.results import EPOCH, LEVEL_NAMES, Sibling
+from kvorum.client.results import EPOCH, LEVEL_NAMES, Found, Sibling
 from kvorum.errors import CONFLICT, REFUSALS
 from kvorum.http.errors import error_headers
 from kvorum.http.exchange import HttpResponse, worth_compressing
@@ -51,6 +55,9 @@ JSON: Final = b"application/json"
 # of this server.
 VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\n"
 ETAG_BYTES: Final = 12
+# The ETag of a key without a value, unless the table is atomic. It does not depend on the context,
+# which changes when the key's tombstone is removed.
+NO_VALUE_ETAG: Final = b'W/"none"'
 MERGE_ADVICE: Final = (
     "These values were written concurrently, so all of them are kept as siblings. To resolve "
     "the conflict, PUT one value with the X-Kvorum-Context of this response. That write "
@@ -117,16 +124,33 @@ def _second_text(second: int) -> bytes:
         return b"9999-12-31T23:59:59"
 
 
-def etag_of(context: bytes, dots: bytes) -> bytes:
-    """Return a record's ETag, computed from its context and its current version ids (dots).
+def atomic_etag(context: bytes) -> bytes:
+    return b'"%b"' % to_base64url(context)
 
-    For a key of an atomic table, ``dots`` is empty. The ETag is then the context itself, so that it
-    can be used in If-Match.
-    """
-    if not dots:
-        return b'"%b"' % to_base64url(context)
-    digest = blake2b(context + dots, digest_size=ETAG_BYTES).digest()
+
+def _hashed_etag(context: bytes, versions: bytes) -> bytes:
+    digest = blake2b(context + versions, digest_size=ETAG_BYTES).digest()
     return b'W/"%b"' % to_base64url(digest)
+
+
+def value_etag(context: bytes, value: bytes) -> bytes:
+    """Return the ETag of a record with one version, in a table that is not atomic.
+
+    The version is identified by its value, because the response to a put does not have its dot.
+    """
+    return _hashed_etag(context, xxh3_128_digest(value))
+
+
+def etag_of(found: Found[bytes]) -> bytes:
+    """Return the ETag of a get's result."""
+    if found.resolution is Resolution.ATOMIC:
+        return atomic_etag(found.context)
+    if not found.values:
+        return NO_VALUE_ETAG
+    siblings = found.siblings
+    if len(siblings) == 1 and found.resolution < Resolution.SET:
+        return value_etag(found.context, found.values[0])
+    return _hashed_etag(found.context, b"".join([sibling.dot for sibling in siblings]))
 
 
 def answer_get(
@@ -153,24 +177,28 @@ def answer_get(
     if count != 1:
         return _answer_several(frame, condition, wants_json, readers, context)
     dot, clock, expiry, length, value_flags, type_length = _unpack_value(frame, value_at)
+    is_atomic = flags >> RESOLUTION_SHIFT == Resolution.ATOMIC
     if value_flags & TOMBSTONE:
-        found = bool(flags & FOUND)
-        return _answer_none(found, bool(flags & FALLBACK_READ), context, readers)
+        etag = atomic_etag(context) if is_atomic else NO_VALUE_ETAG
+        return _answer_none(
+            bool(flags & FOUND), bool(flags & FALLBACK_READ), context, etag, readers
+        )
     if expiry:
         readers += expiry_line(expiry)
     type_at = value_at + VALUE_HEAD_BYTES
     data_at = type_at + type_length
-    if flags >> RESOLUTION_SHIFT == Resolution.ATOMIC:
-        dot = b""  # In an atomic table, the context alone identifies the version.
-    return _answer_one(
-        context,
-        dot,
-        frame[type_at:data_at],
-        frame[data_at : data_at + length],
-        clock,
-        readers,
-        condition,
-    )
+    content_type, value = frame[type_at:data_at], frame[data_at : data_at + length]
+    if is_atomic:
+        # The clock field holds a Raft log index, not a time.
+        return _answer_one(
+            context, atomic_etag(context), content_type, value, 0, readers, condition
+        )
+    etag = value_etag(context, value)
+    if condition is not None and etag_matches(condition, older := _hashed_etag(context, dot)):
+        # Compatibility with 3f3b308: its nodes derive the ETag from the dot. A long poll that
+        # alternates between old and new nodes would otherwise never wait.
+        etag = etag if etag_matches(condition, etag) else older
+    return _answer_one(context, etag, content_type, value, clock, readers, condition)
 
 
 def _staleness_lines(flags: int) -> bytes:
@@ -189,14 +217,13 @@ def _context_line(context: bytes) -> bytes:
 
 def _answer_one(
     context: bytes,
-    dots: bytes,
+    etag: bytes,
     content_type: bytes,
     value: bytes,
     clock: int,
     readers: bytes,
     condition: bytes | None,
 ) -> HttpResponse:
-    etag = etag_of(context, dots)
     # A content type that was stored through the native protocol may contain any bytes, including a
     # line break that would end the header.
     safe_type = content_type if content_type and is_plain(content_type) else OCTETS
@@ -214,7 +241,7 @@ def _answer_one(
     fields = b"Content-Type: %b\r\nETag: %b\r\n%bX-Kvorum-Context: %b\r\n%b%b" % (
         safe_type,
         etag,
-        b"X-Kvorum-Time: %b.%06dZ\r\n" % (_second_text(second), fraction) if dots else b"",
+        b"X-Kvorum-Time: %b.%06dZ\r\n" % (_second_text(second), fraction) if clock else b"",
         to_base64url(context),
         readers,
         VALUE_TAIL,
@@ -233,20 +260,22 @@ def nothing_found(known: bool, fallback_read: bool) -> tuple[str, str]:
     return code, text
 
 
-def _answer_none(known: bool, fallback_read: bool, context: bytes, readers: bytes) -> HttpResponse:
+def _answer_none(
+    known: bool, fallback_read: bool, context: bytes, etag: bytes, readers: bytes
+) -> HttpResponse:
     code, text = nothing_found(known, fallback_read)
     seen = _context_line(context) if known else b""
-    return HttpResponse(404, error_headers(code) + seen + readers, problem_body(code, text))
+    fields = b"%bETag: %b\r\n%b%b" % (error_headers(code), etag, seen, readers)
+    return HttpResponse(404, fields, problem_body(code, text))
 
 
 def _answer_several(
     frame: bytes, condition: bytes | None, wants_json: bool, readers: bytes, context: bytes
 ) -> HttpResponse:
     found = decode_found(frame[LENGTH_BYTES:])
-    siblings = found.siblings
+    siblings, etag = found.siblings, etag_of(found)
     if not found.values:
-        return _answer_none(found.known, found.fallback_read, context, readers)
-    dots = b"".join(sibling.dot for sibling in siblings)
+        return _answer_none(found.known, found.fallback_read, context, etag, readers)
     if len(found.values) == 1:
         live_sibling = next(sibling for sibling in siblings if sibling.value is not None)
         readers += expiry_line(live_sibling.expiry)
@@ -255,9 +284,8 @@ def _answer_several(
         content_type = live_sibling.content_type.encode("utf-8", "replace")
         assert live_sibling.value is not None
         return _answer_one(
-            context, dots, content_type, live_sibling.value, live_sibling.clock, readers, condition
+            context, etag, content_type, live_sibling.value, live_sibling.clock, readers, condition
         )
-    etag = etag_of(context, dots)
     if wants_json:
         document = Siblings(
             [sibling_document(sibling) for sibling in siblings],
@@ -286,14 +314,14 @@ def _answer_elements(
     """Return the response to a GET of a set, map or counter, whose content is one JSON document."""
     found = decode_found(frame[LENGTH_BYTES:])
     if not found.values:
-        return _answer_none(found.known, found.fallback_read, context, readers)
+        return _answer_none(found.known, found.fallback_read, context, NO_VALUE_ETAG, readers)
     if found.expires_at is not None:
         readers += expiry_line((found.expires_at - EPOCH) // timedelta(microseconds=1))
     siblings = found.siblings
     body = msgspec.json.encode(document_of(found)) + b"\n"
     return _answer_one(
         context,
-        b"".join([sibling.dot for sibling in siblings]),
+        etag_of(found),
         JSON,
         body,
         max(sibling.clock for sibling in siblings),
@@ -357,7 +385,10 @@ def multipart(siblings: tuple[Sibling, ...]) -> tuple[bytes, bytes]:
     return boundary, b"".join(parts)
 
 
-def answer_put(frame: bytes, names: NodeNames, put_id: str) -> HttpResponse:
+def answer_put(
+    frame: bytes, names: NodeNames, put_id: str, etag_for: Callable[[bytes], bytes]
+) -> HttpResponse:
+    """Convert the response to a write. ``etag_for`` maps its context to an ETag, or to b""."""
     if frame[LENGTH_BYTES] != PUT_OK:
         return answer_failure(frame, "outcome_unknown", put_id)
     _, siblings, ack_count, _, coordinator, w, _ = unpack_put_ok(frame, LENGTH_BYTES)
@@ -373,6 +404,8 @@ def answer_put(frame: bytes, names: NodeNames, put_id: str) -> HttpResponse:
         names.ack_line(frame[acks_at:context_at]),
         names.coordinator_line(coordinator),
     )
+    if etag := etag_for(context):
+        fields += b"ETag: %b\r\n" % etag
     if siblings:
         fields += b"X-Kvorum-Sibling-Count: %d\r\n" % siblings
     return HttpResponse(204, fields)
@@ -392,7 +425,7 @@ def answer_failure(frame: bytes, unknown: str, put_id: str) -> HttpResponse:
     answer = answer_problem(problem_code(code), text, put_id, wait_ms=wait_ms)
     if code == CONFLICT:
         context = decode_conflict(frame[LENGTH_BYTES:], BYTES, b"").found.context
-        version_headers = b"ETag: %b\r\n%b" % (etag_of(context, b""), _context_line(context))
+        version_headers = b"ETag: %b\r\n%b" % (atomic_etag(context), _context_line(context))
         return answer._replace(fields=answer.fields + version_headers)
     return answer
 

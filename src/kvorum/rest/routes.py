@@ -182,7 +182,7 @@ def _problems(*codes: str) -> Document:
         text = f"`{code}`: {kind.title}. {kind.action}"
         response["description"] += ("\n\n" if response["description"] else "") + text
         if code == "not_found":
-            response["headers"] = _READ_HEADERS
+            response["headers"] = _READ_HEADERS | {"ETag": {"schema": {"type": "string"}}}
         if kind.status == 503:
             response["headers"] = {
                 "Retry-After": {"schema": {"type": "integer", "const": RETRY_AFTER_SECONDS}}
@@ -246,6 +246,13 @@ _TRACE_HEADERS: Final[Document] = {
 }
 _ETAG: Final[Document] = {"ETag": {"required": True, "schema": {"type": "string"}}}
 _WRITE_HEADERS: Final[Document] = {
+    "ETag": {
+        "description": (
+            "The ETag that a read shows until the next write, unless the key has siblings. Absent "
+            "after a POST, and after a PATCH in a table that is not atomic."
+        ),
+        "schema": {"type": "string"},
+    },
     "X-Kvorum-Context": {"required": True, "schema": schema_of(Context)},
     "X-Kvorum-Put-Id": {"required": True, "schema": schema_of(PutIdText)},
     "X-Kvorum-Acks": {

@@ -21,7 +21,7 @@ async def run_concurrent_requests(answer: Callable[[int], Awaitable[HttpResponse
         closed=False,
         advancing=True,
         driver=SimpleNamespace(begin=lambda: None),
-        server=SimpleNamespace(closing=False, date_line=lambda: b""),
+        server=SimpleNamespace(closing=False, date_line=lambda: b"", keep_alive_line=b""),
     )
 
     async def numbered(number: int, body: bytes) -> HttpResponse:

@@ -1,10 +1,13 @@
 """Tests for long polling: GET requests that wait until a key changes."""
 
+from hashlib import blake2b
+
 import pytest
 
 from kvorum.durations import LONG_POLL
 from kvorum.features.ranges.watch import WAKE_DELAY_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
+from kvorum.text_encoding import from_base64url, to_base64url
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import HttpResponse
 
@@ -85,3 +88,46 @@ def test_long_poll_rejects_invalid_requests(client: Client) -> None:
     assert problem(traced)["code"] == "bad_header"
     unknown = client.ask("GET", "/tables/none/keys/alice?wait=1")
     assert problem(unknown)["code"] == "unknown_table"
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_long_poll_waits_with_the_etag_of_any_earlier_response(resolution: str) -> None:
+    http = HttpNode()
+    writer, waiting = http.client(), http.client()
+    settings = b'{"resolution": "%b"}' % resolution.encode()
+    writer.ask("PUT", "/tables/jobs", settings, Content_Type="application/json")
+    key = "/tables/jobs/keys/export"
+    durability = "" if resolution == "atomic" else "durability=none"
+
+    def ask(method: str, query: str = "", body: bytes | None = None) -> HttpResponse:
+        target = key if method == "GET" else f"{key}?{durability}{query}"
+        (reply,) = responses_after(writer.send(request(method, target, body)), SECOND_US)
+        return reply
+
+    etag = ask("GET").headers["etag"]
+    put, expiring = ("PUT", "&replace=true", b"10 %"), ("PUT", "&replace=true&ttl_seconds=900", b"")
+    for write in (put, put, expiring, ("DELETE",), put):
+        waiting.send(request("GET", f"{key}?wait=30", If_None_Match=etag))
+        assert not responses_after(waiting, 3 * SECOND_US)
+        etag = ask(*write).headers["etag"]
+        (reply,) = waiting.take_now()
+        assert reply.headers["etag"] == etag
+
+
+def test_long_poll_with_the_etag_of_a_put_that_left_siblings_returns_them(client: Client) -> None:
+    replies = [client.ask("PUT", f"{KEY}?durability=none", value) for value in (b"book", b"pen")]
+    start_long_poll(client, replies[1].headers["etag"])
+    (reply,) = responses_after(client)
+    assert reply.status == 300
+
+
+def test_long_poll_waits_with_the_etag_from_an_older_node(client: Client) -> None:
+    client.ask("PUT", f"{KEY}?durability=none", b"book")
+    batch = b'{"requests": [{"op": "get", "key": "alice"}]}'
+    results = client.ask("POST", "/tables/default/batch", batch, Content_Type="application/json")
+    (found,) = results.json()["results"]
+    version = from_base64url(found["context"].encode()) + bytes.fromhex(found["dot"])
+    etag = f'W/"{to_base64url(blake2b(version, digest_size=12).digest()).decode()}"'
+    start_long_poll(client, etag, 1)
+    (reply,) = responses_after(client, 2 * SECOND_US)
+    assert (reply.status, reply.headers["etag"]) == (304, etag)
