@@ -25,6 +25,7 @@ from kvorum.client.arguments import (
     RecordKey,
     V,
     absent_context,
+    flag,
     lease_microseconds,
     no_default,
     no_such_argument,
@@ -175,7 +176,7 @@ class AsyncTableCalls(AnyTable[V]):
             raise no_such_argument(self.put, unknown)
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
-        if if_absent:
+        if if_absent and flag("if_absent", if_absent):
             context = absent_context(context)
         return await self._runtime.run(
             requests.make_put(self.name, key, value, context, sort_key, options, 0, self._values)
@@ -227,7 +228,7 @@ class AsyncTableCalls(AnyTable[V]):
 
         With ``context``, only the versions in that context are deleted. Without it, the coordinator
         reads the record first and deletes all values that it finds. A missing key is not an error.
-        Records with other sort keys are not affected.
+        Records with other sort keys are not affected. A counter is reset to 0 with any context.
 
         The options and errors are as in ``put``.
         """
@@ -307,7 +308,7 @@ class AsyncTableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, True, ttl_seconds, stored_type)
         get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-        update = multi_request.Update(get, merge, options, attempts, keep_ttl)
+        update = multi_request.Update(get, merge, options, attempts, flag("keep_ttl", keep_ttl))
         return await self._runtime.run_update(update)
 
     async def wait(
@@ -623,7 +624,7 @@ class AsyncTableCalls(AnyTable[V]):
         fallback nodes were read, records may be missing, and the read issues an
         ``IncompleteReadWarning``.
         """
-        query = range_query(key, start, end, reverse, r, sloppy)
+        query = range_query(key, start, end, flag("reverse", reverse), r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
         while not walk.done:
             for record in walk.read_page(await self._runtime.run_page(walk.next_page())):
@@ -650,7 +651,7 @@ class AsyncTableCalls(AnyTable[V]):
 
         timeout = None if timeout_seconds is None else wait_microseconds(timeout_seconds)
         return AsyncChangeFeed(
-            self._runtime, Consumer(self.name, name, self._values, anew), timeout
+            self._runtime, Consumer(self.name, name, self._values, flag("anew", anew)), timeout
         )
 
     def follow(
@@ -689,8 +690,8 @@ class AsyncTableCalls(AnyTable[V]):
             self.name,
             name,
             self._values,
-            skip_existing=skip_existing,
-            anew=anew,
+            skip_existing=flag("skip_existing", skip_existing),
+            anew=flag("anew", anew),
             lease_us=lease_microseconds(lease_seconds),
         )
         return AsyncFollower(worker, timeout)

@@ -32,8 +32,10 @@ from kvorum.client.arguments import (
     PutOptions,
     RecordKey,
     V,
+    checked_elements,
     checked_keys,
     codec_of,
+    flag,
     integer_argument,
     number,
     split_key,
@@ -75,6 +77,20 @@ if TYPE_CHECKING:
 E = TypeVar("E", covariant=True)
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
+# The options of other writes, which ``Map.update`` would store as fields.
+_OPTION_NAMES: Final = (
+    "ttl_seconds",
+    "extend_only",
+    "keep_ttl",
+    "durability",
+    "sloppy",
+    "if_absent",
+)
+# Options that are also ordinary names of fields, as in ``update(w=640, h=480)``. They are taken
+# for options only beside a positional argument that has the fields.
+_ORDINARY_OPTION_NAMES: Final = (
+    "r", "w", "retry", "attempts", "context", "content_type", "sort_key", "remove",
+)  # fmt: skip
 SET_CHANGE_TOO_LATE: Final = (
     "the set was not changed, because reading it, or waiting for this client's earlier changes of "
     "it, took the whole timeout. Try again, or raise timeout_seconds"
@@ -297,6 +313,7 @@ class AnyElements(Generic[V]):
     ) -> requests.Put[Any]:
         """Return the request for a change. If the change is empty, it only sets the lifetime."""
         options = PutOptions(ttl=ttl_microseconds(ttl_seconds), content_type=self._kind)
+        extend_only = flag("extend_only", extend_only)
         if not change:
             if extend_only:
                 raise BadRequest("extend_only=True needs an element to add, write or remove")
@@ -401,7 +418,9 @@ def _element_content_type(values: Codec[Any]) -> bytes:
 
 def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) -> bytes:
     """Encode a change of a map. Raises ``BadRequest`` for an invalid field name or value."""
-    if isinstance(remove, str):
+    if not hasattr(write, "items"):
+        raise BadRequest(f"the fields to write must be a dict, not a {type(write).__name__}")
+    if isinstance(remove, str | bytes):
         raise BadRequest(
             f"the argument `remove` must be a list of field names, not the single name {remove!r}"
         )
@@ -412,6 +431,20 @@ def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) 
             encode_element_write(kind, pack_field(_name_bytes(name), values.encoded(value)))
         )
     return b"".join(parts)
+
+
+def _updated_fields(fields: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a call of ``update``, and reject keywords that look like options."""
+    for name in named:
+        if name in _OPTION_NAMES or (fields and name in _ORDINARY_OPTION_NAMES):
+            advice = "a change of a map does not have this option"
+            if name in ("ttl_seconds", "extend_only"):
+                advice = f"for the option, call change(fields, {name}=...)"
+            raise BadRequest(
+                f"update() cannot tell whether {name} is an option or a field, so nothing was "
+                f"written. For a field, call update({{{name!r}: ...}}); {advice}"
+            )
+    return dict(*fields, **named)
 
 
 def _name_bytes(name: str) -> bytes:
@@ -513,8 +546,8 @@ class Set(AnySet[V], MutableSet[V]):
         the change may or may not have been applied.
         """
         self._cached = None
-        change = set_change(self._values, add, (), for_python=True)
-        remove = list(remove)
+        change = set_change(self._values, checked_elements("add", add), (), for_python=True)
+        remove = list(checked_elements("remove", remove))
         deadline = self._runtime.now() + self._runtime.timeout_us
         if remove:
             found = self._checked(self._runtime.run(self._get(None)))
@@ -564,18 +597,27 @@ class Set(AnySet[V], MutableSet[V]):
     # break this rule too.
     @override
     def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override]
-        self.add(*others)
+        self.add(*checked_elements("the operand of |=", others))
         return self
 
     @override
     def __isub__(self, others: Iterable[V]) -> Self:
-        self.discard(*others)
+        self.discard(*checked_elements("the operand of -=", others))
         return self
+
+    @override
+    def __and__(self, others: Iterable[Any]) -> Any:
+        return {each for each in checked_elements("the operand of &", others) if each in self}
+
+    @override
+    def __or__(self, others: Iterable[Any]) -> Any:
+        return self._elements.union(checked_elements("the operand of |", others))
 
     @classmethod
     @override
     def _from_iterable(cls, elements: Iterable[Any]) -> Any:
-        return set(elements)
+        # The inherited operators -, ^, &= and ^= convert their operand with this method.
+        return set(checked_elements("the operand", elements))
 
 
 class Map(AnyMap[V], MutableMapping[str, V]):
@@ -629,8 +671,11 @@ class Map(AnyMap[V], MutableMapping[str, V]):
 
     @override
     def update(self, *fields: Any, **named: V) -> None:
-        """Write several fields in one request. The arguments are those of ``dict.update``."""
-        self.change(dict(*fields, **named))
+        """Write several fields in one request. The arguments are those of ``dict.update``.
+
+        A keyword that looks like an option raises ``BadRequest``. For a lifetime, use ``change``.
+        """
+        self.change(_updated_fields(fields, named))
 
     @property
     def _fields(self) -> dict[str, V]:
@@ -718,8 +763,8 @@ class AsyncSet(AnySet[V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        change = set_change(self._values, add, (), for_python=True)
-        remove = list(remove)
+        change = set_change(self._values, checked_elements("add", add), (), for_python=True)
+        remove = list(checked_elements("remove", remove))
         deadline = self._runtime.now() + self._runtime.timeout_us
         change = await self._removals_in_turn(remove, deadline) + change
         if not change and ttl_seconds is None:
@@ -804,8 +849,11 @@ class AsyncMap(AnyMap[V]):
         return _if_written(await self._runtime.run(self._change(change, ttl_seconds, extend_only)))
 
     async def update(self, *fields: Any, **named: V) -> None:
-        """Write several fields in one request. The arguments are those of ``dict.update``."""
-        await self.change(dict(*fields, **named))
+        """Write several fields in one request. The arguments are those of ``dict.update``.
+
+        A keyword that looks like an option raises ``BadRequest``. For a lifetime, use ``change``.
+        """
+        await self.change(_updated_fields(fields, named))
 
     async def clear(self) -> None:
         """Remove all fields. Fields that other clients write concurrently are kept."""

@@ -20,6 +20,7 @@ from kvorum.client.arguments import (
     RecordKey,
     V,
     absent_context,
+    flag,
     lease_microseconds,
     no_default,
     no_such_argument,
@@ -170,7 +171,7 @@ class TableCalls(AnyTable[V]):
             raise no_such_argument(self.put, unknown)
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
-        if if_absent:
+        if if_absent and flag("if_absent", if_absent):
             context = absent_context(context)
         return self._runtime.run(
             requests.make_put(self.name, key, value, context, sort_key, options, 0, self._values)
@@ -222,7 +223,7 @@ class TableCalls(AnyTable[V]):
 
         With ``context``, only the versions in that context are deleted. Without it, the coordinator
         reads the record first and deletes all values that it finds. A missing key is not an error.
-        Records with other sort keys are not affected.
+        Records with other sort keys are not affected. A counter is reset to 0 with any context.
 
         The options and errors are as in ``put``.
         """
@@ -302,7 +303,7 @@ class TableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, True, ttl_seconds, stored_type)
         get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-        update = multi_request.Update(get, merge, options, attempts, keep_ttl)
+        update = multi_request.Update(get, merge, options, attempts, flag("keep_ttl", keep_ttl))
         return self._runtime.run_update(update)
 
     def wait(
@@ -614,7 +615,7 @@ class TableCalls(AnyTable[V]):
         fallback nodes were read, records may be missing, and the read issues an
         ``IncompleteReadWarning``.
         """
-        query = range_query(key, start, end, reverse, r, sloppy)
+        query = range_query(key, start, end, flag("reverse", reverse), r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
         while not walk.done:
             yield from walk.read_page(self._runtime.run_page(walk.next_page()))
@@ -639,7 +640,9 @@ class TableCalls(AnyTable[V]):
         from kvorum.client.feed import ChangeFeed
 
         timeout = None if timeout_seconds is None else wait_microseconds(timeout_seconds)
-        return ChangeFeed(self._runtime, Consumer(self.name, name, self._values, anew), timeout)
+        return ChangeFeed(
+            self._runtime, Consumer(self.name, name, self._values, flag("anew", anew)), timeout
+        )
 
     def follow(
         self,
@@ -677,8 +680,8 @@ class TableCalls(AnyTable[V]):
             self.name,
             name,
             self._values,
-            skip_existing=skip_existing,
-            anew=anew,
+            skip_existing=flag("skip_existing", skip_existing),
+            anew=flag("anew", anew),
             lease_us=lease_microseconds(lease_seconds),
         )
         return Follower(worker, timeout)

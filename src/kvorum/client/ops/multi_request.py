@@ -23,6 +23,7 @@ from kvorum.client.arguments import (
     checked_keys,
     contexts_by_key,
     number,
+    refuse_context_in_delete_many,
     split_key,
 )
 from kvorum.client.ops.bulk_window import BulkWindow
@@ -358,9 +359,13 @@ def gets_of(
 
 
 def deletes_of(table: str, keys: Given, options: PutOptions) -> Iterator[Put[Any] | KvorumError]:
+    if isinstance(keys, Mapping):
+        for value in keys.values():
+            refuse_context_in_delete_many(value)
     for given in checked_keys(keys):
         try:
             key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
+            refuse_context_in_delete_many(sort_key)
             yield make_delete(table, key, None, sort_key, options)
         except KvorumError as error:
             yield error
@@ -382,7 +387,9 @@ def puts_of(
             given, value = item[0], item[1]
             key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
             context = item[2] if len(item) == 3 else None
-            put = make_put(table, key, value, context, sort_key, options, flags, codec)
+            # With a context, the put replaces the versions in it, and not all that a read finds.
+            item_flags = 0 if context else flags
+            put = make_put(table, key, value, context, sort_key, options, item_flags, codec)
             # Drop the reference to the value. Otherwise the list of results would keep all written
             # values in memory.
             put.given = None
