@@ -134,6 +134,24 @@ def test_retried_update_applies_once_although_its_node_was_frozen(
     assert balances(node) == balances(node, IndexName="by-n") == {"payer": "90", "payee": "100"}
 
 
+@pytest.mark.parametrize(("key_type", "status"), [("S", 200), ("N", 400)])
+def test_retried_create_table_succeeds_only_for_the_same_schema(
+    node: DynamoNode, key_type: str, status: int
+) -> None:
+    def create(key_type: str, attempt: int) -> int:
+        request = {
+            "TableName": "retried",
+            "BillingMode": "PAY_PER_REQUEST",
+            "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+            "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": key_type}],
+        }
+        headers = {"Amz_Sdk_Invocation_Id": "one", "Amz_Sdk_Request": f"attempt={attempt}"}
+        return node.call("CreateTable", json.dumps(request).encode(), **headers).status
+
+    assert create("S", attempt=1) == 200
+    assert create(key_type, attempt=2) == status
+
+
 def test_request_that_went_stale_while_the_node_was_frozen_is_not_applied(node: DynamoNode) -> None:
     node.boto3().transact_write_items(**PAYMENT)
     freeze(node, 12)

@@ -301,7 +301,8 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     name = initial.name
     catalog = call.api.catalog
     _, record = yield from catalog.read(call, name, AccessLevel.ADMIN)
-    if record is not None and not call.is_retry:
+    # A retry may find the table that its first attempt has created, but not a different one.
+    if record is not None and not (call.is_retry and _schema_of(record) == _schema_of(initial)):
         raise _already_exists(name)
     if record is None:
         yield from deleted_tables.check_name_reusable(call, name)
@@ -317,6 +318,12 @@ def create_table(call: ApiCall) -> Steps[bytes]:
             raise _already_exists(name) if failure.name == TABLE_CHANGED else failure from None
     yield from catalog.open(call, record)
     return encode({"TableDescription": table_description(call, record, "CREATING")})
+
+
+def _schema_of(record: TableRecord) -> object:
+    """Return the keys and indexes of a table, in a form that can be compared."""
+    indexes = [(one.name, one.keys, one.projection, one.attributes) for one in record.indexes]
+    return record.keys, record.definitions, indexes
 
 
 def _already_exists(name: str) -> Failure:
