@@ -31,6 +31,7 @@ FOLDER = str(Path(api_model.__file__).parent)
 REPEATS = defaultdict(
     lambda: 6,
     undo=1,
+    run_item_session=1,
     write_in_sequence=1,
     follow=3,
     drop_consumers=3,

@@ -1,7 +1,6 @@
 """The API model passes every parameter of the DynamoDB API, and notices if a node ignores one."""
 
 from collections import Counter, defaultdict
-from copy import deepcopy
 from functools import cache, partial
 from unittest.mock import patch
 
@@ -46,7 +45,7 @@ def run_exercise(name, before_request, dice=0):
     send, exercise = SimulatedProgram.dynamodb, EXERCISES[name]
 
     def intercept(program, client, operation, **request):
-        before_request(operation, request := deepcopy(request))
+        before_request(operation, request)
         return send(program, client, operation, **request)
 
     def run(c):

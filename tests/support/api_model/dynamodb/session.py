@@ -146,7 +146,7 @@ class Session:
             self._tables["plain"] = self.new_table(self._dealer.deal("sort", (*"SNB", None)))
         return self._tables["plain"]
 
-    def new_table(self, sort_type, has_indexes=False, has_stream=True):
+    def new_table(self, sort_type, has_indexes=False, has_stream=True, is_empty=False):
         """Create a table, and fill about two thirds of its keys."""
         types = {"id": "S", "part": sort_type} if sort_type else {"id": self.random.choice("SNB")}
         table = ItemTable(self.new_name(), types, tuple(types))
@@ -160,10 +160,11 @@ class Session:
             table.view = self._dealer.deal("view", VIEWS)
             request["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": table.view}
         request["AttributeDefinitions"] = definitions(table.types)
-        self.create(request | {"TableName": table.name})
-        keys = all_keys(table)
-        chosen = self.random.sample(keys, len(keys) * 2 // 3)
-        self.put_all(table, [draw_item(self, key) for key in chosen])
+        self.call("CreateTable", TableName=table.name, **request)
+        if not is_empty:
+            keys = all_keys(table)
+            chosen = self.random.sample(keys, len(keys) * 2 // 3)
+            self.put_all(table, [draw_item(self, key) for key in chosen])
         return table
 
     def define_index(self, table, name, *keys):
@@ -175,10 +176,6 @@ class Session:
         table.types = {"group": "S", "rank": "N"} | table.types
         projection = {"ProjectionType": kind, "NonKeyAttributes": included}
         return {"IndexName": name, "KeySchema": key_schema(*keys), "Projection": projection}
-
-    def create(self, request):
-        self.call("CreateTable", **request)
-        self.program.sleep(DESCRIPTION_CACHE_US)
 
     def describe(self, name):
         return self.call("DescribeTable", TableName=name)["Table"]

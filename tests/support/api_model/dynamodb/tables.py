@@ -108,7 +108,7 @@ def _create(s, tags=None):
         | _draw_other_settings(s)
         | _stream(s, s.deal("has stream", False, True))
     )
-    s.create(request)
+    s.call("CreateTable", **request)
     settings = TableSettings(request)
     return settings, _check_description(s, settings, request)["TableArn"]
 
@@ -122,9 +122,7 @@ def create_and_delete_table(s):
         "KeySchema": key_schema("id"),
         "AttributeDefinitions": definitions({"id": "S"}),
     }
-    # A retry cannot tell whether its own first attempt has created the table, so it succeeds.
-    if s.program.is_healthy_until_end():
-        s.expect("CreateTable", again, {"Error": "ResourceInUseException"})
+    s.expect("CreateTable", again, {"Error": "ResourceInUseException"})
     if settings.is_protected:
         s.expect("DeleteTable", named, REFUSED)
         _update(s, settings, {"DeletionProtectionEnabled": False})
