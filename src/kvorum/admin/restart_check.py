@@ -14,6 +14,7 @@ import msgspec
 from kvorum.admin.abilities import restrictions_of
 from kvorum.admin.fault_tolerance import Tables, impact_of_one_failure
 from kvorum.admin.json_views import counted, duration_text
+from kvorum.admin.network_partitions import NetworkPartitions
 from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into
@@ -50,7 +51,8 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
     """Return whether any one node can be restarted now."""
     answers = answers_in(statuses)
     unreachable = [name for name in statuses if name not in answers]
-    reasons = []
+    splits = NetworkPartitions(topology, statuses)
+    reasons, cut_off = splits.sentences(), splits.unreachable_peers()
     for name, status in statuses.items():
         if isinstance(status, KvorumError):
             reasons.append(f"node {name} is {error_text(status)}")
@@ -59,7 +61,7 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
                 *_node_obstacles(topology, status, REPORTED),
                 *(damage_text(status, one) for one in status.damage if one.is_unrepaired),
                 *_epoch_obstacles(topology, status),
-                *_peer_obstacles(status, unreachable),
+                *_peer_obstacles(status, unreachable + cut_off.get(name, [])),
             ]
             if status.certificate_problem:
                 obstacles.append(certificate_text(status))

@@ -84,7 +84,6 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
         (older(partitions_behind=2), "is catching up in 2 partitions"),
         ({"logs_behind": 2}, "cannot vote .* 2 Raft groups"),
         ({"leaves_stale": 1}, "is rebuilding its Merkle trees"),
-        (peer_b(connected=False, belief="dead"), "cannot reach b"),
         (peer_b(silent=True), "cannot reach b"),
         (peer_b(belief="left"), ".* up: b$"),
         (peer_b(partitions_uncompared=3, missed_writes=70), ".* b: 3 partitions .* 70 writes"),
@@ -94,6 +93,11 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
 def test_any_degraded_node_makes_a_restart_unsafe(changes: dict[str, Any], expected: str) -> None:
     [reason] = reasons(ONE_REGION, healthy(ONE_REGION, **changes))
     assert re.match(f"node a {expected}", reason)
+
+
+def test_lost_connection_makes_a_restart_unsafe() -> None:
+    statuses = healthy(ONE_REGION, **peer_b(connected=False, belief="dead"))
+    assert reasons(ONE_REGION, statuses) == ["a is cut off from b"]
 
 
 def test_recent_start_is_an_obstacle_only_with_several_regions() -> None:

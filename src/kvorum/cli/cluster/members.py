@@ -390,6 +390,8 @@ def plan(
     )
     if text := uneven_zones_warning(members):
         out.note(text)
+    if not new and (shortage := machine_shortage(topology, members_named(topology, gone or []))):
+        out.note(Styled(f"Afterward, {shortage}.", YELLOW))
 
 
 def _show_shares(

@@ -101,6 +101,7 @@ def test_refused_leave_changes_no_node(client: Any, topology, used_gb, words, ex
 
 def test_third_machine_leaves_only_with_consent_but_one_of_its_nodes_needs_none(client) -> None:
     serve(client, THREE)
+    assert_mentions(kvorum("plan", "--leave", "m3").err, "3 replicas", "2 machines")
     assert kvorum("leave", "m3-2", "--no-wait") == (0, ANY, "")
     result = kvorum("leave", "m3", "--no-wait", "--fewer-copies")
     assert (result.code, len(changes(client))) == (0, 3)

@@ -127,7 +127,8 @@ def test_cut_off_machine_is_one_line_and_the_others_are_healthy(client: Any, cor
     troubled = {row[0][:2] for row in rows if "up, see below" in row or "cut off" in row}
     assert troubled == {"m2"}
     document = json.loads(kvorum("status", "--json").out)
-    assert document["network_partitions"] == ["m2 is cut off from m1 and m3"]
+    reasons = json.loads(kvorum("status", "--check", "--json").out)["reasons"]
+    assert document["network_partitions"] == reasons == ["m2 is cut off from m1 and m3"]
 
 
 def test_two_separated_survivors_are_an_outage_also_for_reads(client: Any) -> None:
