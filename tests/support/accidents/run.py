@@ -287,7 +287,8 @@ class Run:
         acknowledged, use = 1 if name == "one" else 2, self.world.exemptions.use
         if value == expected or use(Exemption.LOST_REPLICAS.when(len(damaged) >= acknowledged)):
             return
-        if expected is None or not self._is_recoverable(self._row_key(name, key)):
+        is_kept = expected is not None and self._is_recoverable(self._row_key(name, key))
+        if not use(Exemption.SET_ASIDE_RECORD.when(is_kept)):
             self.fail(f"lost: {name} {key} is {value!r} instead of {expected!r}")
 
     def _is_recoverable(self, row_key):
