@@ -1,7 +1,7 @@
 """The API model passes every parameter of the DynamoDB API, and notices if a node ignores one."""
 
 from collections import Counter, defaultdict
-from functools import cache, partial
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -58,7 +58,6 @@ def run_exercise(name, before_request, dice=0):
         return run_program(Plan(1, 1, 1, 2, tables, clients=1, dynamodb=True, work=work)).failures
 
 
-@cache
 def run_all_exercises():
     """Return how often each exercise passes each parameter, and the texts that members have had."""
     users, values = defaultdict(Counter), defaultdict(set)
