@@ -24,8 +24,8 @@ import kvorum
 from kvorum.admin.consumer_status import consumer_state
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.dynamodb import DynamoRequest
-from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.net.credentials import format_connection_url, read_ca
+from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.trigger_state import state_key
 from kvorum.server.tls.certificates import issue, new_cluster
 from kvorum.testing.dynamodb import dynamodb_node

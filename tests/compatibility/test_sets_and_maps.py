@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import kvorum
-from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
+from kvorum.model.lease_record import LeaseRecord
 from tests.compatibility.release_order import SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range

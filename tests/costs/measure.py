@@ -6,7 +6,13 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from kvorum.operating_system import usable_cores
-from tests.costs import data, dynamodb_operations, maintenance_operations, native_operations
+from tests.costs import (
+    contended_operations,
+    data,
+    dynamodb_operations,
+    maintenance_operations,
+    native_operations,
+)
 from tests.costs.cluster import LONG_AFTERMATH_US, MeteredCluster
 from tests.costs.meter import Cost
 from tests.costs.operations import Operation
@@ -14,6 +20,7 @@ from tests.costs.operations import Operation
 SECTIONS: Final = (
     native_operations.single,
     native_operations.bulk,
+    contended_operations.section,
     native_operations.tables,
     dynamodb_operations.section,
     maintenance_operations.jobs,

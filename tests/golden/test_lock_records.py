@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.client.locks.lease_record import RESERVED, LeaseRecord
+from kvorum.model.lease_record import RESERVED, LeaseRecord
 
 SAMPLES = {
     "without a queue": (

@@ -15,10 +15,10 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.changes import Consumer, make_changes_request
 from kvorum.client.dynamodb import DynamoRequest, error_of
 from kvorum.client.inspection_results import TableDescription
-from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.results import Found
 from kvorum.errors import TRANSIENT_ERRORS, BadRequest, ChangesLost, KvorumError
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name, public_names
+from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.tables import CONSUMERS, LEASES, LEGACY_CONSUMERS
 from kvorum.model.trigger_state import state_key
 from kvorum.triggers.sources.dynamodb_stream import (

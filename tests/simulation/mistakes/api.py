@@ -1,11 +1,14 @@
 """Deliberate mistakes in the meaning of public calls, which the API model must catch."""
 
+import msgspec
+
 from kvorum.cli.data import export
 from kvorum.client.api import crdt_types
 from kvorum.client.follow.worker import Worker
 from kvorum.client.locks import lease
 from kvorum.client.ops.multi_request import Update
 from kvorum.errors import OutcomeUnknown
+from kvorum.features.ranges.watch import KeyWatches
 from kvorum.model.records import crdt_set_map
 
 
@@ -41,7 +44,14 @@ def export_omits_how_elements_are_stored(patch):
 
 
 def lock_has_no_queue(patch):
+    """Neither the record nor the node keeps the order of the waiters."""
     patch.setattr(lease, "QUEUE_AFTER_US", 1 << 40)
+    on_query = KeyWatches.on_query
+
+    def forget_the_waiter(self, client, query):
+        on_query(self, client, msgspec.structs.replace(query, waiter=""))
+
+    patch.setattr(KeyWatches, "on_query", forget_the_waiter)
 
 
 def worker_repeats_a_slow_change_with_the_same_lease(patch):

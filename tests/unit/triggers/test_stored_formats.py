@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.client.locks.lease_record import LeaseRecord
+from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.tables import DEAD_LETTERS
 from kvorum.triggers import DeadLetters
 from kvorum.triggers.event import Event

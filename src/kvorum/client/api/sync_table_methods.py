@@ -327,16 +327,20 @@ class TableCalls(AnyTable[V]):
         if found is not None and not isinstance(found, Found):
             raise BadRequest(f"found={found!r}: must be the result of a get, or None")
         timeout_us = timeout_microseconds(timeout_seconds)
-        started_at = -1
+        runtime = self._runtime
+        deadline = runtime.now() + timeout_us
+        # In an outage, the last read may take as long as any other request.
+        limit = deadline + runtime.timeout_us
         poll = control_requests.make_wait_request(self.name, key, sort_key)
         while True:
             # Fetch the key's change marker (a number that changes with each write) before reading
             # the key. In the opposite order, a write between the two requests would be missed.
-            mark = (self._runtime.run(poll)).mark
-            started_at = poll.submitted_at if started_at < 0 else started_at
+            poll.timeout = max(1, min(poll.timeout or runtime.timeout_us, limit - runtime.now()))
+            mark = (runtime.run(poll)).mark
             get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-            current: Found[V] = self._runtime.run(get)
-            remaining_us = started_at + timeout_us - get.submitted_at
+            get.timeout = max(1, min(runtime.timeout_us, limit - runtime.now()))
+            remaining_us = deadline - runtime.now()
+            current: Found[V] = runtime.run(get)
             if remaining_us <= 0 or (bool(current) if found is None else current != found):
                 return current
             poll = control_requests.make_wait_request(self.name, key, sort_key, mark, remaining_us)

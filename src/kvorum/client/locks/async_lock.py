@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import threading
 import weakref
 from collections.abc import Callable
+from dataclasses import dataclass
 from inspect import iscoroutinefunction
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
@@ -14,6 +14,7 @@ from kvorum.client import arguments
 from kvorum.client.arguments import Lifetime
 from kvorum.client.locks.async_lease import AsyncLease, logger
 from kvorum.client.locks.renewal import AsyncRenewal
+from kvorum.client.runtime.turns import Turn, Turns
 from kvorum.errors import BadRequest, LockLost, LockTimeout
 from kvorum.overrides import override
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from kvorum.client.runtime.async_interface import AsyncRuntime
 
 SHORTEST_TTL_US: Final = 1_000_000
-TURN_POLL_US: Final = 10_000
 FORGOTTEN: Final = (
     "the object that holds the lock %r was garbage collected without a release(), so the lock "
     "is renewed until its client is closed. Keep the object, or use it in a `with` statement"
@@ -38,12 +38,27 @@ def _warn_if_held(lease: AsyncLease | None, message: str) -> None:
         logger.warning(message, lease.key)
 
 
+@dataclass
+class _Holding:
+    """One acquisition of a lock object."""
+
+    lease: AsyncLease
+    turn: Turn
+    process: int
+    owner: object  # The thread or task.
+    is_block: bool  # Whether a ``with`` statement has acquired the lock, and will release it.
+    # Is alive until ``release``, and warns if the lock object is collected before.
+    reminder: weakref.finalize[..., AsyncLock]
+
+
 class AsyncLock:
     """A distributed lock, as returned by ``client.lock(name)``. Use it as a context manager.
 
     The lock is renewed in the background. It is lost if the renewals fail for its time to live, for
     example during a network partition or a long pause of the process. Leaving the block then raises
     ``LockLost``, unless the block itself has raised an exception.
+
+    A lock that was lost can be acquired again, with or without a ``release`` in between.
 
     The lock is not reentrant. Threads or tasks may share one object, as with ``threading.Lock``.
     """
@@ -74,20 +89,25 @@ class AsyncLock:
             None if timeout_seconds is None else arguments.wait_microseconds(timeout_seconds)
         )
         self._on_lost = on_lost
-        self._lease: AsyncLease | None = None  # The latest acquisition.
+        self._holding: _Holding | None = None  # The latest acquisition.
         # Gives this object to one thread or task, from the start of ``acquire`` to ``release``.
-        # Otherwise a holder that has lost the lock would see and release its successor's lease.
-        self._turn = threading.Lock()
-        # The callers that wait for ``_turn``, by process id, because a fork does not copy threads.
-        self._waiting: dict[int, list[object]] = {}
-        # The process id, and the thread or task.
-        self._turn_owner: tuple[int, object] | None = None
-        # Exists from ``acquire`` to ``release``, and warns if this object is collected meanwhile.
-        self._release_reminder: weakref.finalize[..., AsyncLock] | None = None
+        # Each process has its own queue, because a fork does not copy threads.
+        self._turns: dict[int, Turns] = {}
+        # The lost leases of threads or tasks that have not called ``release`` since. Without them,
+        # a former holder would see and release the lease of its successor.
+        self._displaced: weakref.WeakKeyDictionary[object, AsyncLease] = weakref.WeakKeyDictionary()
 
     @override
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r}, is_held={self.is_held})"
+
+    @property
+    def _lease(self) -> AsyncLease | None:
+        """The latest acquisition, or the caller's own if that was lost and has been replaced."""
+        holding = self._holding
+        if holding is None or not self._displaced:
+            return None if holding is None else holding.lease
+        return self._displaced.get(AsyncRenewal.caller(), holding.lease)
 
     @property
     def token(self) -> int:
@@ -100,7 +120,8 @@ class AsyncLock:
     @property
     def is_held(self) -> bool:
         """Whether the lock is still held, judging by its last renewal. This sends no request."""
-        return self._lease is not None and self._lease.remaining_us > 0
+        lease = self._lease
+        return lease is not None and lease.remaining_us > 0
 
     def check(self) -> None:
         """Raise ``LockLost`` unless ``is_held``. Call this between the steps of a long job."""
@@ -110,11 +131,12 @@ class AsyncLock:
 
     async def locked(self) -> bool:
         """Ask the cluster whether any process holds the lock."""
-        return await self._new_lease().is_taken()
+        return await self._new_lease(None).is_taken()
 
     async def owned(self) -> bool:
         """Return whether the calling thread or task has acquired the lock and still holds it."""
-        return self.is_held and self._turn_owner == (os.getpid(), AsyncRenewal.caller())
+        holding = self._holding
+        return holding is not None and holding.owner is AsyncRenewal.caller() and self.is_held
 
     async def acquire(
         self,
@@ -136,90 +158,124 @@ class AsyncLock:
             return await self._acquire(
                 None if timeout == -1 else arguments.wait_microseconds(timeout)
             )
-        self._refuse_deadlock()
-        if not await self._acquire(self._timeout_us):
+        await self._acquire_or_raise(is_block=False)
+        return True
+
+    async def _acquire_or_raise(self, is_block: bool) -> None:
+        if not await self._acquire(self._timeout_us, is_block, refuses_deadlock=True):
             raise LockTimeout(
                 f"the lock {self.name!r} is taken, and was not released within "
                 f"{(self._timeout_us or 0) / 1_000_000:g} seconds"
             )
-        return True
 
-    def _refuse_deadlock(self) -> None:
-        owner = self._turn_owner
-        if owner is not None and (owner[0] != os.getpid() or owner[1] is AsyncRenewal.caller()):
+    async def _acquire(
+        self, timeout_us: int | None, is_block: bool = False, refuses_deadlock: bool = False
+    ) -> bool:
+        began, caller = self._runtime.now(), AsyncRenewal.caller()
+        turns = self._turns.setdefault(os.getpid(), Turns())
+        self._displaced.pop(caller, None)
+        self._end_lost_turn(caller, is_block)
+        if refuses_deadlock or timeout_us is None:
+            self._refuse_deadlock(turns, caller)
+        turn, is_acquired = turns.join(caller), False
+        try:
+            await self._wait_for(turn, began, timeout_us)
+            if turn.is_first:
+                lease = self._new_lease(None if is_block else turn)
+                if await self._contend(lease, began, timeout_us):
+                    self._begin_holding(lease, turn, is_block)
+                    is_acquired = True
+        finally:
+            if not is_acquired:
+                turn.end()
+        return is_acquired
+
+    def _end_lost_turn(self, caller: object, is_block: bool) -> None:
+        """Make this object available if its lock was lost.
+
+        Other callers, and nested ``with`` statements, must still wait for the end of a block.
+        """
+        holding = self._holding
+        if holding is None or holding.lease.remaining_us or not holding.lease.loss:
+            return
+        if not holding.is_block or (holding.owner is caller and not is_block):
+            holding.turn.end()
+
+    def _refuse_deadlock(self, turns: Turns, caller: object) -> None:
+        holding = self._holding
+        if turns.has(caller) or (
+            holding is not None and holding.reminder.alive and holding.process != os.getpid()
+        ):
             raise BadRequest(
                 f"the lock {self.name!r} is not reentrant, and this thread, task or parent process "
                 "has already acquired it. Release it first, or call client.lock() after the fork"
             )
 
-    async def _acquire(self, timeout_us: int | None) -> bool:
-        runtime = self._runtime
-        deadline = None if timeout_us is None else runtime.now() + timeout_us
-        if not await self._take_turn(deadline):
-            return False
-        is_acquired = False
-        try:
-            self._turn_owner = (os.getpid(), AsyncRenewal.caller())
-            lease = self._new_lease()
-            is_acquired = await lease.acquire(
-                None if deadline is None else deadline - runtime.now()
-            )
-        finally:
-            if is_acquired:
-                self._lease = runtime.lock_leases[self._table, self.name] = lease
-                self._release_reminder = weakref.finalize(self, _warn_if_held, lease, FORGOTTEN)
-                self._release_reminder.atexit = False
-            else:
-                self._end_turn()
-        return is_acquired
+    async def _wait_for(self, turn: Turn, began: int, timeout_us: int | None) -> None:
+        left_us = None if timeout_us is None else began + timeout_us - self._runtime.now()
+        if left_us is None or left_us > 0:
+            await self._runtime.wait_for(turn, left_us)
 
-    async def _take_turn(self, deadline: int | None) -> bool:
-        """Wait for the threads or tasks that have asked for this object earlier."""
-        waiting = self._waiting.setdefault(os.getpid(), [])
-        ticket = object()
-        waiting.append(ticket)
-        try:
-            while waiting[0] is not ticket or not self._turn.acquire(blocking=False):
-                if deadline is None:
-                    self._refuse_deadlock()
-                elif self._runtime.now() >= deadline:
-                    return False
-                await self._runtime.sleep(TURN_POLL_US)
-            return True
-        finally:
-            waiting.remove(ticket)
+    async def _contend(self, lease: AsyncLease, began: int, timeout_us: int | None) -> bool:
+        """Acquire the lease after the calls of this client that have asked for the lock earlier.
 
-    def _new_lease(self) -> AsyncLease:
+        A call whose timeout ends before its turn makes one attempt, so that its result is the
+        cluster's. A signal handler does not wait for the call that it has interrupted.
+        """
+        caller, place = AsyncRenewal.caller(), (os.getpid(), self._table, self.name)
+        contenders = self._runtime.lock_contenders.setdefault(place, Turns())
+        is_nested = contenders.has(caller)
+        with contenders.join(caller) as turn:
+            if not is_nested:
+                await self._wait_for(turn, began, timeout_us)
+            return await lease.acquire(timeout_us, began)
+
+    def _new_lease(self, turn: Turn | None) -> AsyncLease:
+        """Return a lease whose loss ends ``turn``. It does not keep this object alive."""
+        on_lost = self._on_lost
+
+        def report_loss() -> None:
+            if turn is not None:
+                turn.end()
+            if on_lost is not None:
+                on_lost()
+
         return AsyncLease(
             self._runtime,
             self._table,
             self.name,
             self._ttl_us,
-            on_lost=self._on_lost,
+            on_lost=report_loss,
             has_queue=True,
+            predecessor=None if self._holding is None else self._holding.lease,
         )
 
-    def _end_turn(self) -> None:
-        self._turn_owner = None
-        self._turn.release()
+    def _begin_holding(self, lease: AsyncLease, turn: Turn, is_block: bool) -> None:
+        caller, previous = AsyncRenewal.caller(), self._holding
+        if previous is not None and previous.reminder.detach() and previous.owner is not caller:
+            self._displaced[previous.owner] = previous.lease
+        reminder = weakref.finalize(self, _warn_if_held, lease, FORGOTTEN)
+        reminder.atexit = False
+        self._holding = _Holding(lease, turn, os.getpid(), caller, is_block, reminder)
+        self._runtime.lock_leases[self._table, self.name] = lease
 
     async def release(self) -> None:
         """Release the lock, if it was acquired. Raises ``LockLost`` if it was lost meanwhile."""
-        lease, reminder = self._lease, self._release_reminder
-        if lease is None or reminder is None:
+        holding = self._holding
+        if displaced := self._displaced.pop(AsyncRenewal.caller(), None):
+            displaced.check()
+        if holding is None or not holding.reminder.detach():
             _warn_if_held(self._runtime.lock_leases.get((self._table, self.name)), OTHER_OBJECT)
             return
-        self._release_reminder = None
-        reminder.detach()
         try:
-            await lease.release()
+            await holding.lease.release()
         finally:
-            self._end_turn()
-        if lease.loss:
-            lease.check()
+            holding.turn.end()
+        if holding.lease.loss:
+            holding.lease.check()
 
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        await self._acquire_or_raise(is_block=True)
         return self
 
     async def __aexit__(

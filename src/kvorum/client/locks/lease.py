@@ -6,16 +6,15 @@ import logging
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvorum.backoff import Backoff
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import BYTES, PutOptions, absent_context
-from kvorum.client.locks.lease_record import RESERVED, LeaseRecord
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored, live_versions
-from kvorum.durations import LOCK_EXPIRY_MARGIN
+from kvorum.durations import LOCK_EXPIRY_MARGIN, LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadContext,
@@ -26,27 +25,30 @@ from kvorum.errors import (
     QuorumNotMet,
     UnknownTable,
 )
+from kvorum.model.lease_record import LONGEST_WAIT_US, QUEUE_AFTER_US, RESERVED, LeaseRecord
 from kvorum.model.quorum import Resolution
 from kvorum.model.table_options import LONGEST_TTL_SECONDS, TableOptions
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
+from kvorum.wire.messages.changes import BEHIND, FREE
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.interface import Runtime
 
+T = TypeVar("T")
 RENEWALS_PER_TTL: Final = 3
 # Timers stop while the machine is suspended, so a holder compares the clock at least this often.
 RENEWAL_CHECK_US: Final = 1_000_000
 CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth of the time to live.
 # The pauses stay short, so that a renewal has many attempts before it is late.
 LEASE_PAUSE_MAX_US: Final = 200_000
-# Expiry does not wake a long poll at once, so a waiting process also reads the key this often.
-LONGEST_WAIT_US: Final = 1_000_000
-# Shorter waits are not queued, because a handover is slower than a holder that acquires again.
-QUEUE_AFTER_US: Final = 500_000
 QUEUE_PAUSE_US: Final = 10_000  # The first pause after a conflicting write of the queue.
 WAITERS_MAX: Final = 100
 HANDOVER_US: Final = 2 * LONGEST_WAIT_US  # How long the lease is reserved for the first waiter.
 RELEASE_TIMEOUT_US: Final = 3_000_000  # Kept short, so that an outage does not delay a shutdown.
+# How long the requests of a lock's last attempt may continue after its timeout, in an outage.
+LAST_ATTEMPT_US: Final = 2_000_000
+NO_MARK: Final = -1  # Differs from the change marker of every key.
+ABSENT: Final[Found[bytes]] = Found([], b"", 0, 0, ())
 # A context becomes invalid if the table is dropped and another process creates it again.
 TABLE_DROPPED: Final = (UnknownTable, BadContext)
 # If the table is dropped while a process waits, the next attempt creates the table again.
@@ -76,8 +78,12 @@ class Lease:
         description: str = "",
         on_lost: Callable[[], object] | None = None,
         has_queue: bool = False,
+        predecessor: Lease | None = None,
     ) -> None:
-        """``has_queue`` is only for leases without a payload."""
+        """``has_queue`` is only for leases without a payload or a sort key.
+
+        If ``predecessor`` has ended but is still in the record, this lease need not wait for it.
+        """
         self.table = table
         self.key = key
         self.payload = b""  # After ``acquire``, the payload that the previous holder has left.
@@ -90,6 +96,9 @@ class Lease:
         self._description = description
         self._on_lost = on_lost
         self._holder = runtime.draw_id().hex()
+        self._own_ids = [self._holder]
+        if predecessor is not None and predecessor.has_ended:
+            self._own_ids.append(predecessor._holder)
         self._process = os.getpid()
         self._renewal = Renewal(runtime)
         self._has_queue = has_queue
@@ -99,6 +108,11 @@ class Lease:
         self._valid_until = 0
         self._is_released = False
         self._may_be_stored = False  # Whether a write to acquire the lease may have been applied.
+        # The time by which the requests of the current acquisition or release must have ended.
+        self._limit: int | None = None
+        self._began = 0  # When the caller began to wait.
+        self._mark: int | None = NO_MARK
+        self._is_first = False  # Whether no other waiter was ahead in the node's line.
 
     @property
     def remaining_us(self) -> int:
@@ -109,6 +123,11 @@ class Lease:
             self.loss = "it could not be renewed within its time to live"
         return 0 if self.loss else max(0, self._valid_until - self._runtime.lease_now())
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the lease was released, or is known to be lost."""
+        return self._is_released or self.loss is not None
+
     def check(self) -> None:
         """Raise ``LockLost`` unless the lease is held. This sends no request."""
         if not self.remaining_us:
@@ -118,16 +137,35 @@ class Lease:
         state = f"was lost, because {self.loss}" if self.loss else "is not held"
         return LockLost(f"the lock {self.key!r} {state}; another process may hold it now")
 
+    def _timeout_us(self, usual_us: int) -> int:
+        """Shorten a request's timeout so that it ends by ``_limit``."""
+        if self._limit is None:
+            return usual_us
+        return max(1, min(usual_us, self._limit - self._runtime.now()))
+
+    def _run(self, request: requests.Request[T]) -> T:
+        request.timeout = self._timeout_us(request.timeout or self._runtime.timeout_us)
+        return self._runtime.run(request)
+
+    def _read(self) -> Found[bytes]:
+        return self._run(requests.make_get(self.table, self.key, self._sort_key, None, None))
+
     # Acquiring.
 
-    def acquire(self, timeout_us: int | None = None) -> bool:
+    def acquire(self, timeout_us: int | None = None, began: int | None = None) -> bool:
         """Wait for the lease, and return False if it is still taken after the timeout.
 
         Transient errors are retried, and raised after the timeout. The table is created if needed.
+        The timeout counts from ``began``, if the caller has already waited.
         """
         assert not self.token, "a lease object is acquired only once"
+        self._began = self._runtime.now() if began is None else began
+        deadline = None if timeout_us is None else self._began + timeout_us
+        self._limit = None
+        if deadline is not None and self._has_queue:
+            self._limit = deadline + (LAST_ATTEMPT_US if timeout_us else self._runtime.timeout_us)
         try:
-            return self._acquire_with_retries(timeout_us)
+            return self._acquire_with_retries(deadline)
         except BaseException:
             if self._may_be_stored:
                 # If the lease was already acquired, mark it as released, which stops its renewals.
@@ -136,14 +174,12 @@ class Lease:
                 self._renewal.clean_up(self._abandon)
             raise
 
-    def _acquire_with_retries(self, timeout_us: int | None) -> bool:
+    def _acquire_with_retries(self, deadline: int | None) -> bool:
         runtime = self._runtime
-        deadline = None if timeout_us is None else runtime.now() + timeout_us
-        queue_at = runtime.now() + QUEUE_AFTER_US
         backoff = Backoff(longest_us=LEASE_PAUSE_MAX_US, random_below=runtime.random_below)
         while True:
             try:
-                return self._acquire(deadline, queue_at)
+                return self._acquire(deadline)
             except ACQUIRE_RETRIES_ON as error:
                 left = None if deadline is None else deadline - runtime.now()
                 if left is not None and left <= 0:
@@ -152,16 +188,52 @@ class Lease:
                     logger.warning("cannot acquire the lock %r, retrying: %s", self.key, error)
                 runtime.idle(backoff.next_pause_us(error, at_most_us=left))
 
-    def _acquire(self, deadline: int | None, queue_at: int) -> bool:
+    def _acquire(self, deadline: int | None) -> bool:
         runtime = self._runtime
-        table = TableCalls(runtime, self.table, BYTES)
+        wait = LONG_POLL.us if deadline is None else deadline - runtime.now()
+        if wait > 0 and runtime.observed_leases.has_just_released(
+            self.table, self.key, runtime.now()
+        ):
+            found = self._wait_in_line(wait, follows_release=True)
+        else:
+            found = self._read_or_create_table()
+        backoff = Backoff(QUEUE_PAUSE_US, LEASE_PAUSE_MAX_US, runtime.random_below)
+        while True:
+            payload = self._payload_if_free(found)
+            if payload is not None:
+                try:
+                    if self._take(found, payload):
+                        return True
+                    found = self._read()
+                except Conflict as conflict:
+                    found = conflict.found
+                continue
+            is_waiting = deadline is None or runtime.now() < deadline
+            may_join = self._is_first and runtime.now() >= self._began + QUEUE_AFTER_US
+            try:
+                if self._has_queue and (may_join or not is_waiting):
+                    self._queue(found, is_waiting)
+            except Conflict:
+                # Pause, so that many waiters cannot keep the holder from renewing its lease.
+                runtime.sleep(backoff.next_pause_us())
+                found = self._read()
+                continue
+            except TRANSIENT_ERRORS:
+                if is_waiting:
+                    raise
+                # The place in the queue remains, and delays the next holder by ``HANDOVER_US``.
+            if not is_waiting:
+                return False
+            found = self._wait(found, deadline)
+
+    def _read_or_create_table(self) -> Found[bytes]:
         try:
-            found = table.get(self.key, sort_key=self._sort_key)
+            found = self._read()
         except UnknownTable:
             options = TableOptions(resolution="atomic", ttl_seconds=0)
-            runtime.run(control_requests.make_create_table(self.table, options))
+            self._run(control_requests.make_create_table(self.table, options))
             try:
-                found = table.get(self.key, sort_key=self._sort_key)
+                found = self._read()
             except UnknownTable:
                 raise QuorumNotMet(
                     f"some nodes have not heard of the new table {self.table!r} yet. Try again "
@@ -172,59 +244,64 @@ class Lease:
                 f"the table {self.table!r} cannot hold locks, because it is not atomic; use a "
                 'table that was created with resolution="atomic"'
             )
-        backoff = Backoff(QUEUE_PAUSE_US, LEASE_PAUSE_MAX_US, runtime.random_below)
-        while True:
-            payload = self._payload_if_free(found)
-            if payload is not None:
-                self._context = found.context if found else absent_context(None)
-                self._waiters = self._other_waiters(found)
-                self._may_be_stored = True
-                try:
-                    stored = self._renewal.shielded(partial(self._put, payload, runtime.timeout_us))
-                except Conflict as conflict:
-                    found = conflict.found
-                    continue
-                if runtime.lease_now() >= self._valid_until:  # The response took too long.
-                    found = table.get(self.key, sort_key=self._sort_key)
-                    continue
-                self.token = stored.index
-                self._renewal.start(self._renew, self._time_to_renewal())
-                return True
-            wait = LONGEST_WAIT_US if deadline is None else deadline - runtime.now()
-            until_queued = queue_at - runtime.now()
-            try:
-                if self._has_queue and until_queued <= 0 and self._queue(found, wait > 0):
-                    found = table.get(self.key, sort_key=self._sort_key)
-                    continue
-            except Conflict:
-                # Pause, so that many waiters cannot keep the holder from renewing its lease.
-                runtime.sleep(backoff.next_pause_us())
-                found = table.get(self.key, sort_key=self._sort_key)
-                continue
-            except TRANSIENT_ERRORS:
-                if wait > 0:
-                    raise
-                # The place in the queue remains, and delays the next holder by ``HANDOVER_US``.
-            if wait <= 0:
-                return False
-            if self._has_queue and until_queued > 0:
-                wait = min(wait, until_queued)
-            found = table.wait(
-                self.key, found, min(wait, LONGEST_WAIT_US) / 1_000_000, sort_key=self._sort_key
-            )
+        return found
 
-    def _queue(self, found: Found[bytes], is_waiting: bool) -> bool:
-        """Join or leave the queue in another holder's record. Return whether that needed a write.
+    def _take(self, found: Found[bytes], payload: bytes) -> bool:
+        """Replace ``found`` with this lease. Return False if the response took too long.
+
+        Raises ``Conflict`` if the record has changed since it was found.
+        """
+        record = _record_in(found)
+        is_own_turn = record is not None and record.holder in self._own_ids
+        self._context = found.context if found else absent_context(None)
+        self._waiters = self._other_waiters(found) if is_own_turn else ()
+        self._may_be_stored = True
+        timeout_us = self._timeout_us(self._runtime.timeout_us)
+        stored = self._renewal.shielded(partial(self._put, payload, timeout_us))
+        if self._runtime.lease_now() >= self._valid_until:
+            return False
+        self.token = stored.index
+        self._renewal.start(self._renew, self._time_to_renewal())
+        return True
+
+    def _wait(self, found: Found[bytes], deadline: int | None) -> Found[bytes]:
+        """Wait until another attempt may succeed, and return the record's state."""
+        record, wait = _record_in(found), LONGEST_WAIT_US
+        if record is not None and self._has_queue:
+            wait = self._time_to_takeover(record, found)
+        if deadline is not None:
+            wait = min(wait, deadline - self._runtime.now())
+        wait = max(1, wait)
+        if self._has_queue:
+            return self._wait_in_line(wait)
+        table = TableCalls(self._runtime, self.table, BYTES)
+        return table.wait(self.key, found, wait / 1_000_000, sort_key=self._sort_key)
+
+    def _wait_in_line(self, wait_us: int, follows_release: bool = False) -> Found[bytes]:
+        waited_us = self._runtime.now() - self._began
+        wait_us = min(wait_us, LONG_POLL.us)
+        # A node that keeps no line for the lock responds when the key's marker has changed. Each
+        # marker is older than the read that follows it, so no write is missed.
+        response = self._run(
+            control_requests.make_lock_wait_request(
+                self.table, self.key, self._mark, wait_us, self._holder, waited_us, follows_release
+            )
+        )
+        self._mark, self._is_first = response.mark, response.advice != BEHIND
+        return ABSENT if response.advice == FREE else self._read_or_create_table()
+
+    def _queue(self, found: Found[bytes], is_waiting: bool) -> None:
+        """Join or leave the queue in another holder's record, unless that is done already.
 
         Raises ``Conflict`` if the record has changed since it was found.
         """
         record = _record_in(found)
         if record is None or is_waiting == (self._holder in record.waiters):
-            return False
+            return
         waiters = self._other_waiters(found)
         if is_waiting:
             if not record.renewal or len(waiters) >= WAITERS_MAX:
-                return False
+                return
             waiters = (*waiters, self._holder)
             self._may_be_stored = True
         # The record keeps its expiry, so that waiters do not prolong the lease of a dead holder.
@@ -232,8 +309,7 @@ class Lease:
         value = record._replace(waiters=waiters).encode()
         put = requests.make_put(self.table, self.key, value, found.context, self._sort_key, options)
         put.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
-        self._runtime.run(put)
-        return True
+        self._run(put)
 
     def _other_waiters(self, found: Found[bytes]) -> tuple[str, ...]:
         record = _record_in(found)
@@ -247,19 +323,23 @@ class Lease:
         if record is None:
             return None  # The application has locked the key with a put of its own.
         # The holder is this object if the response to an earlier attempt was lost.
-        if record.holder in ("", self._holder):
+        if not record.holder or record.holder in self._own_ids:
             return record.payload
         self.other_holder = record.description
+        return record.payload if self._time_to_takeover(record, found) <= 0 else None
+
+    def _time_to_takeover(self, record: LeaseRecord, found: Found[bytes]) -> int:
+        """Return for how much longer the record must stay unchanged before it may be replaced."""
         version = (record.holder, record.renewal or found.context)
         unchanged_us = self._runtime.observed_leases.unchanged_for_us(
             self.table, self.key, version, self._runtime.now()
         )
-        return record.payload if unchanged_us >= record.ttl_us else None
+        return record.ttl_us - unchanged_us
 
     def is_taken(self) -> bool:
         """Return whether an attempt to acquire the lease would have to wait."""
         try:
-            found = TableCalls(self._runtime, self.table, BYTES).get(self.key)
+            found = self._read()
         except UnknownTable:
             return False
         return self._payload_if_free(found) is None
@@ -363,8 +443,13 @@ class Lease:
         try:
             self._renewal.stop()
             with self._renewal.mutex:
+                self._limit = self._runtime.now() + RELEASE_TIMEOUT_US
                 if not self._clear() and was_held:
                     self.loss = "it has expired, or another process has taken or deleted it"
+            if self._has_queue:
+                self._runtime.observed_leases.note_release(
+                    self.table, self.key, self._runtime.now()
+                )
         except TABLE_DROPPED:
             self.loss = self.loss or "its table was dropped"
         except KvorumError as error:
@@ -376,10 +461,9 @@ class Lease:
 
     def _abandon(self) -> None:
         """Free the lease or leave its queue after an interruption. Only a read can tell which."""
-        get = requests.make_get(self.table, self.key, self._sort_key, None, None)
-        get.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
+        self._limit = self._runtime.now() + RELEASE_TIMEOUT_US
         try:
-            found = self._runtime.run(get)
+            found = self._read()
             while not self._adopt(found):
                 try:
                     self._queue(found, False)
@@ -417,9 +501,8 @@ class Lease:
                 request = requests.make_delete(
                     self.table, self.key, self._context, self._sort_key, options
                 )
-            request.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
             try:
-                self._runtime.run(request)
+                self._run(request)
             except Conflict as conflict:
                 if not self._adopt(conflict.found):
                     return False

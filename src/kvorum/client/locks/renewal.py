@@ -92,7 +92,10 @@ class AsyncRenewal:
     def caller() -> object:
         import asyncio
 
-        return asyncio.current_task()
+        try:
+            return asyncio.current_task() or threading.current_thread()
+        except RuntimeError:  # No event loop is running in this thread.
+            return threading.current_thread()
 
     async def shielded(self, write: Callable[[], Awaitable[T]]) -> T:
         """Call ``write``, and let it finish even if the caller is cancelled."""

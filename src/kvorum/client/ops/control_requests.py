@@ -197,6 +197,24 @@ def make_wait_request(
     return request
 
 
+def make_lock_wait_request(
+    table: str,
+    key: str,
+    mark: int | None,
+    wait: int,
+    waiter: str,
+    waited: int,
+    follows_release: bool,
+) -> ControlRequest[WaitAnswer]:
+    """Return a long poll that ends when it is a waiter's turn to look at a lock."""
+    # A wait of less than a millisecond would be sent as no wait.
+    request = make_wait_request(table, key, b"", mark, wait + 999)
+    query = request.query
+    assert isinstance(query, WaitQuery)
+    query.waiter, query.waited_ms, query.follows_release = waiter, waited // 1000, follows_release
+    return request
+
+
 def make_topology_request() -> ControlRequest[TopologyAnswer]:
     return ControlRequest(TopologyQuery(0, REGIONS_FORMAT), TopologyAnswer)
 

@@ -53,6 +53,11 @@ class BaseRuntime(ABC):
         self.observed_leases = ObservedVersions()
         # The latest lease of each lock, by table and name. Its renewal keeps a held lease alive.
         self.lock_leases: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
+        # The calls that are acquiring a lock, by process id, table and name. Only the first of them
+        # sends requests.
+        self.lock_contenders: WeakValueDictionary[tuple[int, str, str], Turns] = (
+            WeakValueDictionary()
+        )
         # For each set, the asyncio calls that have not sent their change yet, in order.
         self.unsent_set_changes: WeakValueDictionary[tuple[str, bytes, bytes], Turns] = (
             WeakValueDictionary()

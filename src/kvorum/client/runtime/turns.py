@@ -33,8 +33,9 @@ class Signal:
 class Turn(Signal):
     """A place in a queue, which is set when its turn has come. Leaving a ``with`` block ends it."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: Turns, owner: object) -> None:
         super().__init__()
+        self.owner = owner
         self._turns: Turns | None = turns
 
     @property
@@ -47,6 +48,7 @@ class Turn(Signal):
         turns, self._turns = self._turns, None
         if turns is not None:
             turns.remove(self)
+            self.owner = None
 
     def __enter__(self) -> Self:
         return self
@@ -67,8 +69,12 @@ class Turns:
         self.queue: list[Turn] = []
         self._are_instant = are_instant
 
-    def join(self) -> Turn:
-        turn = Turn(self)
+    def has(self, owner: object) -> bool:
+        """Return whether a thread or task is in the queue, so that it would wait for itself."""
+        return any(turn.owner is owner for turn in self.queue[:])
+
+    def join(self, owner: object = None) -> Turn:
+        turn = Turn(self, owner)
         self.queue.append(turn)
         if turn.is_first:
             turn.set()

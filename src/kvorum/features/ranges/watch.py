@@ -9,6 +9,8 @@ the token, which can cost the client one unnecessary read.
 
 A node that does not own the key has no such leaf, so it responds after one second.
 
+Clients that wait for a lock are not all woken by a write. ``lock_line.py`` ends their watches.
+
 Restoring a record changes the token like any other write. Timeouts use the monotonic clock, so a
 wrong wall clock does not affect them.
 """
@@ -19,6 +21,7 @@ from typing import Final
 
 from kvorum.durations import LONG_POLL
 from kvorum.errors import QuorumNotMet
+from kvorum.features.ranges.lock_line import LockLine
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.merkle import leaf_of
 from kvorum.overrides import override
@@ -29,7 +32,7 @@ from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+from kvorum.wire.messages.changes import FIRST, WaitAnswer, WaitQuery
 
 # A watch responds this long after a write, so that the other replicas have the write too, and a
 # key that is written constantly does not make its watchers read it constantly.
@@ -48,6 +51,9 @@ class KeyWatches(Feature):
         # The waiting requests with their request numbers, by table id and engine key.
         self._open: dict[bytes, dict[bytes, dict[OpenRequest, int]]] = {}
         self._written: dict[bytes, None] = {}  # The keys whose watches are about to be woken.
+        self._lines: dict[bytes, LockLine] = {}
+        # The requests in ``_open`` that are in no line, by engine key.
+        self._plain: dict[bytes, dict[OpenRequest, None]] = {}
         self._stopping = False
 
     @override
@@ -60,7 +66,8 @@ class KeyWatches(Feature):
         core.tables.live(query.table_id)
         key = core.requests.locator.engine_key(query.table_id, query.partition_key, query.sort_key)
         mark = self._change_token(key)
-        if not query.wait_ms or mark != query.mark:
+        is_in_line = bool(query.waiter) and mark is not None
+        if not query.wait_ms or (mark != query.mark and not is_in_line):
             client.send(encode(WaitAnswer(query.request, mark)))
             return
         self.requests.make_room(client, WATCHES_MAX, "requests that wait for a change")
@@ -71,9 +78,15 @@ class KeyWatches(Feature):
             self._open[query.table_id] = {}
             core.records.add_observer(query.table_id, self._on_write)
         self._open[query.table_id].setdefault(key, {})[request] = query.request
-        core.timers.at(until, partial(self._end, key, request))
         if self._stopping:
             self.on_stop()
+        if is_in_line:
+            if key not in self._lines:
+                self._lines[key] = LockLine(core, key, self)
+            self._lines[key].add(request, query, until)
+        else:
+            self._plain.setdefault(key, {})[request] = None
+            core.timers.at(until, partial(self.end, key, request))
 
     def _change_token(self, key: bytes) -> int | None:
         core = self._core
@@ -82,33 +95,47 @@ class KeyWatches(Feature):
         return core.records.trees.leaves[leaf_of(key)]
 
     def _on_write(self, key: bytes) -> None:
-        if key in self._open[table_id_of(key)] and key not in self._written:
+        if key in self._lines:
+            self._lines[key].on_write()
+        if key in self._plain and key not in self._written:
             self._written[key] = None
             self._core.timers.at(self._core.env.now + WAKE_DELAY_US, partial(self._wake, key))
 
     def _wake(self, key: bytes) -> None:
         del self._written[key]
-        for request in list(self._open.get(table_id_of(key), {}).get(key, ())):
-            self._end(key, request)
+        self.end_plain_watches(key)
 
-    def _end(self, key: bytes, request: OpenRequest) -> None:
+    def has_plain_watches(self, key: bytes) -> bool:
+        return key in self._plain
+
+    def end_plain_watches(self, key: bytes) -> None:
+        for request in list(self._plain.get(key, ())):
+            self.end(key, request)
+
+    def end(self, key: bytes, request: OpenRequest, advice: int = FIRST) -> None:
         """Respond to a watch with the key's change token, unless the watch has already ended."""
         table_id = table_id_of(key)
         by_key = self._open.get(table_id, {})
         if request not in by_key.get(key, ()):
             return
         number = by_key[key].pop(request)
+        if request in self._plain.get(key, ()):
+            del self._plain[key][request]
+            if not self._plain[key]:
+                del self._plain[key]
         if not by_key[key]:
             del by_key[key]
         if not by_key:
             del self._open[table_id]
             self._core.records.remove_observer(table_id, self._on_write)
         with request:
-            request.respond(encode(WaitAnswer(number, self._change_token(key))))
+            request.respond(encode(WaitAnswer(number, self._change_token(key), advice)))
 
     @override
     def on_probe_interval(self) -> None:
-        """If no further watch can be admitted, release those of disconnected clients."""
+        """Forget unused lines. At the limit, release the watches of disconnected clients."""
+        for key in [key for key, line in self._lines.items() if line.is_unused]:
+            self._lines.pop(key).close()
         if len(self.requests) >= WATCHES_MAX:
             for request in [each for each in self.requests.open if each.client.closed]:
                 request.abandon()

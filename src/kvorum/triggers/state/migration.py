@@ -19,10 +19,10 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.changes import Consumer
 from kvorum.client.dynamodb import DynamoRequest, body_of
 from kvorum.client.locks.lease import Lease
-from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.results import Found
 from kvorum.client.sync_client import Client
 from kvorum.errors import UnknownTable
+from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.tables import CONSUMERS, LEASES
 from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import SourceTable

@@ -69,6 +69,12 @@ class ChangesAnswer(Message, tag=153):
     keep_node: bool = False
 
 
+# The advice for a client that waits for a lock.
+FIRST: Final = 0  # Read the lock. No other waiter at this node is ahead of you.
+BEHIND: Final = 1  # Read the lock, but do not join the queue in its record.
+FREE: Final = 2  # The lock seems to be free, and it is your turn. Write it without a read.
+
+
 class WaitQuery(Message, tag=150):
     """Client to node: waits until a key's record may have changed.
 
@@ -85,6 +91,13 @@ class WaitQuery(Message, tag=150):
     # saw last.
     mark: int | None = None
     wait_ms: int = 0  # The maximum time to wait. The node may respond earlier.
+    # If the key is a lock, the id of the acquisition that waits for it. An owner of the key then
+    # ignores ``mark``, and responds at this waiter's turn (``features/ranges/lock_line.py``).
+    # Nodes up to 0.5.0 ignore this field and the following ones.
+    waiter: str = ""
+    waited_ms: int = 0  # How long the acquisition has been waiting.
+    # Whether the client has just released the lock, and has not read it since.
+    follows_release: bool = False
 
 
 class WaitAnswer(Message, tag=151):
@@ -94,3 +107,4 @@ class WaitAnswer(Message, tag=151):
     # A number that changes when the key's record changes, or None if this node does not own the
     # key.
     mark: int | None
+    advice: int = FIRST  # Only for a query that names a waiter.

@@ -11,8 +11,8 @@ import pytest
 
 import kvorum
 from kvorum.client.locks.lease import Lease
-from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.runtime.base import BaseRuntime
+from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.tables import LEASES, LOCKS
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
@@ -113,8 +113,13 @@ def test_task_gets_its_turn_beside_a_looping_task_with_the_same_lock_object(clus
 def test_waiter_that_gives_up_leaves_the_queue(cluster, client):
     async def give_up():
         async with kvorum.aconnect() as other:
+            impatient = asyncio.create_task(other.lock("job").acquire(timeout=2))
             waiter = asyncio.create_task(other.lock("job").acquire())
-            assert not await other.lock("job").acquire(timeout=2)
+            await other.runtime.sleep(SECOND)
+            (first,) = stored_lease(client).waiters
+            assert not await impatient
+            await other.runtime.sleep(2 * SECOND)
+            assert first not in stored_lease(client).waiters
             assert len(stored_lease(client).waiters) == 1
             waiter.cancel()
             await asyncio.gather(waiter, return_exceptions=True)
@@ -148,7 +153,7 @@ def test_waiter_joins_the_queue_during_a_handover_without_prolonging_it(cluster,
     async def wait():
         async with kvorum.aconnect() as other:
             waiter = asyncio.create_task(other.lock("job").acquire())
-            assert not await other.lock("job").acquire(timeout=1)
+            await other.runtime.sleep(SECOND)
             assert (stored_lease(client).holder, len(stored_lease(client).waiters)) == ("dead", 1)
             assert await waiter
 

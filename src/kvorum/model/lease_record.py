@@ -6,6 +6,10 @@ from typing import Final, NamedTuple
 # The ``renewal`` of a record that reserves the lease for a waiter. It differs from the numbers of
 # that waiter's own writes, so that the reservation does not count toward their time to live.
 RESERVED: Final = -1
+# The next waiter reads the record at least this often, in case that it is not told of a change.
+LONGEST_WAIT_US: Final = 1_000_000
+# Shorter waits are not queued in the record, because a reservation costs additional writes.
+QUEUE_AFTER_US: Final = 500_000
 
 
 class LeaseRecord(NamedTuple):
@@ -46,5 +50,5 @@ class LeaseRecord(NamedTuple):
                 int(header.get("n", 0)),
                 tuple(map(str, header.get("waiters", ()))),
             )
-        except (ValueError, TypeError, KeyError):
+        except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
             return None

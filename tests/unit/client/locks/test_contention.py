@@ -1,0 +1,127 @@
+"""Many waiters for one lock: their order, their cost, and waiters that go away."""
+
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+import kvorum
+from kvorum.client.locks.lease import HANDOVER_US
+from kvorum.features.ranges.lock_line import UNCLAIMED_US
+from kvorum.features.ranges.watch import KeyWatches
+from kvorum.model.lease_record import LeaseRecord
+from kvorum.model.tables import LOCKS
+from kvorum.testing import Cluster
+from tests.support.contention import TIMEOUT_US, crowd_in
+
+SECOND = 1_000_000
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        cluster.client().create_table(LOCKS, resolution="atomic")
+        yield cluster
+
+
+@pytest.fixture
+def crowd(cluster):
+    addresses = [cluster._world.address_of(name) for name in "abc"]
+    add_host = partial(cluster.join, addresses, False, TIMEOUT_US, "")
+    with crowd_in(cluster._world.schedule, add_host) as crowd:
+        yield crowd
+        crowd.threads.kill_all()
+
+
+def hold(crowd, client, begin_us, duration_us, order=None):
+    crowd.threads.sleep(begin_us)
+    with client.lock("job"):
+        if order is not None:
+            order.append(begin_us)
+        crowd.threads.sleep(duration_us)
+
+
+@pytest.mark.parametrize("count", [1, 3, 30])
+def test_waiters_get_the_lock_in_order_for_a_few_requests_each(cluster, crowd, count):
+    clients, order, began = crowd.connect(count), [], cluster.now
+    starts = range(0, 30 * 15_000, 15_000)  # Further apart than the network's delays vary.
+    crowd.run(
+        [partial(hold, crowd, clients[n % count], at, 50_000, order) for n, at in enumerate(starts)]
+    )
+    assert order == list(starts)
+    assert crowd.requests <= 15 * len(starts)
+    assert cluster.now - began < len(starts) * 70_000
+    cluster.sleep(12)
+    for process in cluster._world.running:
+        watches = process.node.feature(KeyWatches)
+        assert (watches._lines, watches._open) == ({}, {})
+
+
+@pytest.mark.parametrize(
+    ("is_closed", "held_us", "delay_us"),
+    [
+        (True, 300_000, 0),
+        (False, 300_000, UNCLAIMED_US),
+        # By then, the first waiter has joined the queue in the record.
+        (True, 2 * SECOND, HANDOVER_US),
+        (False, 2 * SECOND, UNCLAIMED_US + HANDOVER_US),
+    ],
+)
+def test_ten_dead_waiters_cause_at_most_one_short_delay(
+    cluster, crowd, is_closed, held_us, delay_us
+):
+    holder, survivor, *dying = crowd.connect(12)
+
+    def die():
+        crowd.threads.sleep(held_us - 100_000)
+        for client in dying:
+            # Its threads never continue.
+            client.runtime.run = lambda request: crowd.threads.sleep(1000 * SECOND)
+            if is_closed:
+                client.io.call_session(lambda session: session.close())
+
+    def survive():
+        hold(crowd, survivor, 100_000, 0)
+        for _ in range(3):
+            hold(crowd, survivor, 0, 0)
+
+    def wait(client):
+        with suppress(kvorum.Refused):
+            hold(crowd, client, 50_000, 0)
+
+    for client in dying:
+        crowd.threads.start(partial(wait, client))
+    began = cluster.now
+    crowd.run([partial(hold, crowd, holder, 0, held_us), die, survive])
+    assert cluster.now - began < held_us + delay_us + 150_000
+    for client in dying:
+        del client.runtime.run
+
+
+def test_takeover_discards_the_queue_of_dead_waiters(cluster):
+    client = cluster.client()
+    dead = LeaseRecord("dead", "", SECOND, b"", 1, ("also dead", "gone"))
+    client.table(LOCKS).put("job", dead.encode())
+    with client.lock("job"):
+        pass
+    assert not client.lock("job").locked()
+
+
+def test_client_that_waits_like_an_older_one_gets_its_turn_beside_looping_holders(cluster, crowd):
+    old, *looping = crowd.connect(3)
+    turns = []
+
+    def loop(client):
+        while "old" not in turns and len(turns) < 20:
+            hold(crowd, client, 0, 100_000, turns)
+
+    def wait_without_a_place_in_line():
+        crowd.threads.sleep(50_000)
+        table = old.table(LOCKS)
+        while not (lock := old.lock("job")).acquire(blocking=False):
+            table.wait("job", table.get("job"), 1)
+        turns.append("old")
+        lock.release()
+
+    crowd.run([*[partial(loop, client) for client in looping], wait_without_a_place_in_line])
+    assert turns.index("old") <= 4
