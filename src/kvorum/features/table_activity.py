@@ -50,6 +50,9 @@ class _LocalStamp:
         self._value = shared.env.wall
         self._waiting: dict[Callable[[int], None], Timer] = {}
         self._asked_at = 0
+        # The id of each member's latest query, and the response once it has been sent.
+        self.latest_queries: dict[int, int] = {}
+        self.responses: dict[int, Stamp] = {}
 
     @property
     def is_unused(self) -> bool:
@@ -310,10 +313,29 @@ class TableActivity(Feature):
             _Wait(self._core, request, query, self._subscription_of(query.table_id)).begin()
 
     def _on_stamp_query(self, member: int, query: StampQuery) -> None:
-        def respond(stamp: int) -> None:
-            self._core.env.send(member, Stamp(query.request, stamp))
+        local = self._stamp_of(query.table_id)
 
-        self._stamp_of(query.table_id).wait(query.stamp, query.wait_ms, respond)
+        def respond(stamp: int) -> None:
+            response = Stamp(query.request, stamp)
+            # The wait for a query that the member has given up can end after a newer one.
+            if local.latest_queries[member] == query.request:
+                local.responses[member] = response
+            self._core.env.send(member, response)
+
+        local.latest_queries[member] = query.request
+        local.responses.pop(member, None)
+        local.wait(query.stamp, query.wait_ms, respond)
+
+    @override
+    def on_connected(self, member: int) -> None:
+        """Repeat the responses that the previous connection may have lost.
+
+        The member would take the silence to mean that nothing was written, until its query times
+        out after ``QUIET_PERIOD``. It ignores a response that it already has.
+        """
+        for local in self._stamps.values():
+            if member in local.responses:
+                self._core.env.send(member, local.responses[member])
 
 
 def suits_consumers(core: Core) -> bool:

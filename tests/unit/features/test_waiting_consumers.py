@@ -196,3 +196,20 @@ def test_node_that_lacks_a_member_does_not_keep_its_consumers(cluster):
     assert is_kept()
     cluster.kill("e")
     assert not is_kept()
+
+
+def test_report_of_a_write_during_a_freeze_is_repeated_when_the_connection_reopens(cluster):
+    news, key = cluster.client("b").table("news"), key_of(cluster, "news", is_at_a=False)
+    waiting = feed(cluster)
+    cluster.sleep(1)
+    cluster.pause("a", at_once=True)
+    cluster.sleep(3)
+    news.set(key, b"hello")
+    cluster.start("a", at_once=True)
+    cluster.sleep(3)
+    assert len(waiting.result.changes) == 1
+    waiting = feed(cluster)
+    cluster.sleep(6)
+    news.set(key, b"again")
+    cluster.sleep(0.2)
+    assert len(waiting.result.changes) == 1
