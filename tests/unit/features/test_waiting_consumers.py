@@ -13,7 +13,7 @@ from kvorum.errors import UNKNOWN_TABLE
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.follow.survey import Surveys
-from kvorum.features.table_activity import TableActivity
+from kvorum.features.table_activity import TableActivity, _Subscription
 from kvorum.protocol.peer_queries import PeerQueries
 from kvorum.testing import Cluster
 from kvorum.wire.messages.activity import StampQuery
@@ -199,17 +199,19 @@ def test_node_that_lacks_a_member_does_not_keep_its_consumers(cluster):
 
 
 def test_report_of_a_write_during_a_freeze_is_repeated_when_the_connection_reopens(cluster):
-    news, key = cluster.client("b").table("news"), key_of(cluster, "news", is_at_a=False)
-    waiting = feed(cluster)
-    cluster.sleep(1)
+    news = cluster.client("b").table("news")
+    feed(cluster)
+    cluster.sleep(7)
     cluster.pause("a", at_once=True)
+    cluster.sleep(1)
+    news.put_many({f"earlier {number}": b"x" for number in range(10)})
     cluster.sleep(3)
-    news.set(key, b"hello")
     cluster.start("a", at_once=True)
     cluster.sleep(3)
-    assert len(waiting.result.changes) == 1
-    waiting = feed(cluster)
-    cluster.sleep(6)
-    news.set(key, b"again")
-    cluster.sleep(0.2)
-    assert len(waiting.result.changes) == 1
+    with spy(_Subscription, "_on_stamp") as reports:
+        waiting = feed(cluster)
+        cluster.sleep(1)
+        news.put_many({f"later {number}": b"x" for number in range(10)})
+        cluster.sleep(0.2)
+    assert waiting.result.changes
+    assert {call.args[1] for call in reports.call_args_list} == {1, 2, 3, 4, 5}
