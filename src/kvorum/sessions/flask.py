@@ -268,6 +268,9 @@ class Sessions(SessionInterface):
         elif self._save(app, session):
             attributes["expires"] = self.get_expiration_time(app, session)
             if session.is_renewed and (session.login_token or not session.has_stable_cookie):
+                # Clients without a cookie jar keep only the first or only the last Set-Cookie
+                # header, so the session cookie must be both.
+                response.set_cookie(name, session.token, **attributes)
                 response.set_cookie(name + LOGIN_COOKIE_SUFFIX, session.token, **attributes)
             response.set_cookie(name, session.token, **attributes)
             response.vary.add("Cookie")

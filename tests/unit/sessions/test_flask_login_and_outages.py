@@ -135,3 +135,10 @@ def test_request_that_was_sent_before_a_logout_does_not_restore_a_remembered_use
     header = "; ".join(f"{cookie.key}={cookie.value}" for cookie in cookies)
     late = app.test_client(use_cookies=False).get("/me/", headers={"Cookie": header})
     assert "Set-Cookie" not in late.headers
+
+
+@pytest.mark.parametrize("position", [0, -1])
+def test_client_that_keeps_only_one_cookie_stays_logged_in(cluster, position):
+    client = make_app().test_client(use_cookies=False)
+    cookie = client.get("/user_id").headers.getlist("Set-Cookie")[position].partition(";")[0]
+    assert client.get("/", headers={"Cookie": cookie}).json["user_id"] == "ann"
