@@ -43,10 +43,12 @@ from kvorum.rest.responses import (
     NodeNames,
     answer_problem,
     etag_of,
+    expiry_of,
     fill_version,
     nothing_found,
     problem_code,
     sibling_document,
+    time_text,
 )
 from kvorum.rest.url_parsing import RequestHead, parse_options
 from kvorum.text_encoding import to_base64url
@@ -254,6 +256,8 @@ def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None
     elif found.resolution >= Resolution.SET:
         outcome.status = 200
         outcome.elements = document_of(found)
+        if expiry := expiry_of(found):
+            outcome.expires = time_text(expiry)
     elif len(found.values) == 1:
         outcome.status = 200
         live_sibling = next(sibling for sibling in siblings if sibling.value is not None)

@@ -207,6 +207,12 @@ def _staleness_lines(flags: int) -> bytes:
     return lines + (b"X-Kvorum-May-Miss-Acknowledged: true\r\n" if flags & MAY_MISS else b"")
 
 
+def expiry_of(found: Found[bytes]) -> int:
+    """Return when a set or map expires, in microseconds since the Unix epoch, or 0 for never."""
+    expires_at = found.expires_at
+    return 0 if expires_at is None else (expires_at - EPOCH) // timedelta(microseconds=1)
+
+
 def expiry_line(expiry: int) -> bytes:
     return f"X-Kvorum-Expires: {time_text(expiry)}\r\n".encode() if expiry else b""
 
@@ -315,8 +321,7 @@ def _answer_elements(
     found = decode_found(frame[LENGTH_BYTES:])
     if not found.values:
         return _answer_none(found.known, found.fallback_read, context, NO_VALUE_ETAG, readers)
-    if found.expires_at is not None:
-        readers += expiry_line((found.expires_at - EPOCH) // timedelta(microseconds=1))
+    readers += expiry_line(expiry_of(found))
     siblings = found.siblings
     body = msgspec.json.encode(document_of(found)) + b"\n"
     return _answer_one(
