@@ -1,13 +1,30 @@
 """The programs of the API model give the manual's results through HTTP and the command line."""
 
+from functools import partial
+
 import pytest
 
 from kvorum.testing import Processes
-from tests.support.api_model.real import run_on_node
+from tests.support.api_model.interfaces.http import BatchHttp, CarefulHttp, Http
+from tests.support.api_model.parameters import HttpWatcher
+from tests.support.api_model.real import draw_real_program, run_on_node
+from tests.support.api_model.tours import HTTP_KINDS, plans_by_step
 from tests.support.seeds import first_seed
 
 SEEDS = 16
 LONG_SEEDS = 100
+# Reasons, each with patterns of names; see ``tests/support/api_model/parameters.py``.
+NOT_PASSED = {
+    "returns a fixed document, which tests/conformance checks": "index, openapi",
+    "limits only how long a failing request takes": "*(timeout_ms)",
+    "is accepted for clients that send it with every operation": "batch get(content_type)",
+}
+# The types of table on which each spelling of the requests makes its tours.
+TOURS = {
+    CarefulHttp: ("siblings", "atomic", "counter"),
+    BatchHttp: ("siblings", "atomic", "set"),
+    Http: ("siblings", "atomic", "set", "map"),
+}
 
 
 @pytest.fixture(scope="module")
@@ -22,5 +39,17 @@ def node():
 )
 def test_program_matches_the_model_on_a_real_node(node, number, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    failures = run_on_node(first_seed() + number, tmp_path, node.address("a"), node.url("a"))
+    plan = draw_real_program(first_seed() + number)
+    failures = run_on_node(plan, tmp_path, node.address("a"), node.url("a"))
     assert not failures, "\n".join(failures)
+
+
+def test_each_http_parameter_is_passed(node, tmp_path, monkeypatch):
+    runs = {
+        f"{name} with {kind.__name__}": partial(
+            run_on_node, plan, tmp_path, node.address("a"), node.url("a"), kind
+        )
+        for kind, table_types in TOURS.items()
+        for name, plan in plans_by_step(table_types, HTTP_KINDS).items()
+    }
+    HttpWatcher(monkeypatch).check_passed(NOT_PASSED, runs)

@@ -1,63 +1,110 @@
-"""Random programs of the API model catch deliberate mistakes.
+"""The API model catches deliberate mistakes.
 
-To keep the search short, the programs use only the type of table and the steps that a mistake
-concerns. Their timing, codecs and faults are random.
+Each mistake has plans that provoke it by design: a tour, or a few variants of one situation.
 """
+
+from dataclasses import replace
 
 import pytest
 
+from kvorum.simulator.plans.plan import SECOND, PlannedFault, PlannedWork
 from kvorum.simulator.simulation import checker_of
 from tests.simulation.mistakes import api
-from tests.support.api_model.plans import draw_program
+from tests.support.api_model.encodings import BINARY, GRANTS
 from tests.support.api_model.simulated import run_program
-from tests.support.seeds import first_seed
+from tests.support.api_model.tours import plan_tour, plan_tour_in_partition
 
-SEEDS_MAX = 4_000
-# These mistakes show only if a client is cut off, so other seeds are skipped.
-NEEDS_OUTAGE = (api.update_merges_again_after_a_lost_response,)
-# Each mistake with a type of table, the steps, and the checkers that may report it.
+VARIANTS = range(20)
+
+
+def steps_together(table_type, *kinds):
+    """Yield plans in which a client for each step runs it, with different random choices."""
+    plan = plan_tour(table_type, kinds[:1])
+    for variant in VARIANTS:
+        work = [
+            PlannedWork(
+                client * SECOND // 10, client, kind, plan.tables[1].name, 0, 9 * variant + client
+            )
+            for client, kind in enumerate(kinds, 1)
+        ]
+        yield replace(plan, seed=variant, clients=len(kinds), keys=1, work=tuple(work))
+
+
+def updates_without_response():
+    """Yield plans in which a client stops getting responses, a little later in each."""
+    for plan in steps_together("atomic", "set_value", "update"):
+        at = plan.work[-1].at + (3 + plan.seed % 5) * plan.delay
+        fault = PlannedFault(at, "reset_client", node=2, duration=3 * SECOND)
+        yield replace(plan, client_timeout=2 * SECOND, faults=(fault,))
+
+
+def case(mistake, plans, *checkers, is_long=False):
+    marks = [pytest.mark.long] * is_long
+    return pytest.param(mistake, plans, checkers, id=mistake.__name__, marks=marks)
+
+
+# Each mistake with its plans, and the checkers that may report it.
 MISTAKES = (
-    (api.update_merges_again_after_a_lost_response, "atomic", "update", ("not linearizable",)),
-    (
+    case(api.range_includes_its_end, [plan_tour("lww", ["read_range"])], "wrong listing"),
+    case(
+        api.delete_ignores_its_context,
+        [plan_tour("siblings", ["write_with_context"])],
+        "wrong value",
+    ),
+    case(api.add_refuses_its_upper_bound, [plan_tour("atomic", ["add"])], "false conflict"),
+    case(
+        api.gathered_listing_ignores_disagreeing_replicas,
+        [plan_tour_in_partition("lww", ["write_and_list"], sloppy=False)],
+        "wrong value",
+        is_long=True,
+    ),
+    case(
+        api.update_merges_again_after_a_lost_response,
+        list(updates_without_response()),
+        "not linearizable",
+        is_long=True,
+    ),
+    case(
         api.elements_keep_their_own_lifetimes,
-        "map",
-        "get write_in_sequence",
-        ("wrong element", "wrong expiry"),
+        [plan_tour("map", ["outlive_first_lifetime"])],
+        "wrong element",
+        "wrong expiry",
     ),
-    (api.removal_compares_bytes, "set", "change read", ("wrong element",)),
-    (
+    case(
+        api.removal_compares_bytes,
+        [plan_tour("set", ["change"], encodings=GRANTS)],
+        "wrong element",
+    ),
+    case(
         api.export_omits_how_elements_are_stored,
-        "set",
-        "change export_and_import",
-        ("changed value", "wrong copy", "unexpected error"),
+        [plan_tour("set", ["export_and_import"], encodings=BINARY)],
+        "changed value",
+        "wrong copy",
+        "unexpected error",
     ),
-    (api.lock_has_no_queue, "lww", "get work_under_lock", ("starved",)),
-    (
+    case(
+        api.lock_has_no_queue,
+        list(steps_together("lww", *["work_under_lock"] * 4)),
+        "starved",
+        is_long=True,
+    ),
+    case(
         api.worker_repeats_a_slow_change_with_the_same_lease,
-        "lww",
-        "set_value follow",
-        ("no progress",),
+        list(steps_together("lww", "set_value", "follow", "follow")),
+        "no progress",
+        is_long=True,
     ),
 )
 
 
-@pytest.mark.long
 @pytest.mark.pure
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    ("mistake", "table_type", "kinds", "checkers"),
-    MISTAKES,
-    ids=[row[0].__name__ for row in MISTAKES],
-)
-def test_mistake_is_caught(mistake, table_type, kinds, checkers, monkeypatch):
+@pytest.mark.parametrize(("mistake", "plans", "checkers"), MISTAKES)
+def test_mistake_is_caught(mistake, plans, checkers, monkeypatch):
     mistake(monkeypatch)
-    for seed in range(first_seed(), first_seed() + SEEDS_MAX):
-        plan = draw_program(seed, [table_type], kinds.split())
-        if mistake in NEEDS_OUTAGE and not any(one.kind == "isolate_client" for one in plan.faults):
-            continue
+    for plan in plans:
         if failures := run_program(plan).failures:
             assert checker_of(failures[0]) in checkers, failures
             monkeypatch.undo()
             assert not run_program(plan).failures
             return
-    pytest.fail(f"{SEEDS_MAX} seeds have missed the mistake")
+    pytest.fail(f"{len(plans)} plans have missed the mistake")

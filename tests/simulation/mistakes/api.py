@@ -1,15 +1,50 @@
 """Deliberate mistakes in the meaning of public calls, which the API model must catch."""
 
+from decimal import Decimal
+
 import msgspec
 
 from kvorum.cli.data import export
-from kvorum.client.api import crdt_types
+from kvorum.client.api import crdt_types, sync_table_methods
 from kvorum.client.follow.worker import Worker
 from kvorum.client.locks import lease
+from kvorum.client.ops import requests
 from kvorum.client.ops.multi_request import Update
 from kvorum.errors import OutcomeUnknown
+from kvorum.features.atomic import mutations
+from kvorum.features.listing import gathered_pages
 from kvorum.features.ranges.watch import KeyWatches
 from kvorum.model.records import crdt_set_map
+
+
+def range_includes_its_end(patch):
+    query = sync_table_methods.range_query
+
+    def with_end(key, start, end, *rest):
+        return query(key, start, end if end is None else f"{end}\0", *rest)
+
+    patch.setattr(sync_table_methods, "range_query", with_end)
+
+
+def delete_ignores_its_context(patch):
+    make = requests.make_delete
+    patch.setattr(
+        requests, "make_delete", lambda table, key, context, *rest: make(table, key, None, *rest)
+    )
+
+
+def add_refuses_its_upper_bound(patch):
+    parse = mutations._parse_addition
+
+    def with_exclusive_maximum(payload):
+        amount, minimum, maximum = parse(payload)
+        return amount, minimum, maximum if maximum is None else maximum - Decimal("0.001")
+
+    patch.setattr(mutations, "_parse_addition", with_exclusive_maximum)
+
+
+def gathered_listing_ignores_disagreeing_replicas(patch):
+    patch.setattr(gathered_pages, "leave_to_gets", lambda core, query, rows, disputed: rows)
 
 
 def update_merges_again_after_a_lost_response(patch):

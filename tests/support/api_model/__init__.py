@@ -6,9 +6,11 @@
   times at which faults were injected.
 - ``calls/`` has the steps of the programs. A step makes public calls and reports them to the model.
 - ``plans.py`` draws the program and the faults of a seed, and ``program.py`` performs its steps.
+- ``tours.py`` plans runs of each step in all its ``cases.py``, and ``parameters.py`` watches what
+  they pass.
 - ``simulated.py`` provides the simulated cluster, with ``threads.py`` and ``clients.py``.
 - ``real.py`` runs the same programs on a real node, also through ``interfaces/``.
 
-To add a public call, write a step for it. ``tests/simulation/api/test_coverage.py`` fails until
-you do.
+To add a call or a parameter, write a step for it. ``tests/simulation/api/test_parameters.py``
+fails until you do.
 """

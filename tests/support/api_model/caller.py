@@ -1,5 +1,6 @@
 """The context of one step of a program: its client, its table and key, and its random choices."""
 
+from collections import defaultdict
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -7,6 +8,10 @@ from random import Random
 from typing import Any
 
 import kvorum
+from kvorum.client.arguments import codec_of
+from tests.support.api_model import options as quorums
+from tests.support.api_model.calls import VALUES
+from tests.support.api_model.cases import RandomCases
 from tests.support.api_model.model.atomic import AtomicRecord
 from tests.support.api_model.model.history import NEVER, SECOND, Call, Mismatch, Outcome
 from tests.support.api_model.model.tables import RECORD_KEYS, TableModel
@@ -38,6 +43,10 @@ class LiveTable(TableModel):
         self.reads = {}
         # The acknowledged writes of each record, as pairs of a call and a ``Stored``.
         self.stored = {key: [] for key in RECORD_KEYS}
+        # The content types with which each number was written to each record.
+        self.content_types = defaultdict(set)
+        # The records to which ``add`` was applied. Their numbers are not known in advance.
+        self.sums = set()
         # For a DynamoDB table: the call, record and number of each put, and whether a transaction
         # may have locked items.
         self.numbers_written = []
@@ -51,6 +60,7 @@ class Read:
     call: Call
     values: frozenset
     context: Any
+    context_text: str
 
 
 @dataclass
@@ -63,6 +73,11 @@ class Caller:
     encoding: Any
     # The writes that other threads of the client have just sent for the same record.
     sent_before: list[Call] = field(default_factory=list)
+    # The source of the step's cases; see ``cases.py``. By default they are random.
+    cases: Any = None
+
+    def __post_init__(self):
+        self.cases = self.cases or RandomCases(self.random)
 
     def at(self, key):
         return replace(self, key=key)
@@ -87,6 +102,17 @@ class Caller:
     def chance(self, share):
         return self.random.random() < share
 
+    def choose(self, name, cases, usual=0):
+        """Choose one of the cases. A random program has the first at least in the share ``usual``.
+
+        ``name`` tells the choices of one step apart.
+        """
+        return self.cases.choose(name, cases, usual)
+
+    def branch(self, name, cases, usual=0):
+        """Like ``choose``, but a tour also tries all later choices for each of these cases."""
+        return self.cases.branch(name, cases, usual)
+
     def some_keys(self):
         keys = self.program.keys
         return self.random.sample(keys, self.random.randint(1, len(keys)))
@@ -106,11 +132,22 @@ class Caller:
 
     def lifetime(self):
         """Choose a time to live, often none. Return it in microseconds, and as arguments."""
-        if not self.chance(self.program.lifetime_share):
+        seconds = self.choose("lifetime", (0, *TTLS_SECONDS), 1 - self.program.lifetime_share)
+        if not seconds:
             return 0, {}
-        seconds = self.random.choice(TTLS_SECONDS)
         given = timedelta(seconds=seconds) if self.chance(0.3) else seconds
         return seconds * SECOND, {"ttl_seconds": given}
+
+    def content_type(self):
+        """Choose a content type, often the codec's. Return it as arguments."""
+        return dict(self.choose("content type", ({}, {"content_type": "text/x-model"}), 0.8))
+
+    def value_of(self, number, options=None):
+        """Return the value for a number that is about to be written with these options."""
+        content_type = (options or {}).get("content_type")
+        default = codec_of(self.encoding.codec).content_type
+        self.table.content_types[self.key, number].add(content_type or default)
+        return self.encoding.value_of(number)
 
     # Recording calls.
 
@@ -119,8 +156,8 @@ class Caller:
         self.sent_before.append(call)
         return call
 
-    def end(self, call, result):
-        """Record the result of a call, which may be an exception."""
+    def end(self, call, result, options=None):
+        """Record the result of a call, which may be an exception, and check its quorum."""
         outcome = Outcome.OK
         if isinstance(result, Exception):
             outcome = Outcome.REFUSED if isinstance(result, kvorum.Refused) else Outcome.UNKNOWN
@@ -135,6 +172,10 @@ class Caller:
             call.index = result.index if self.is_atomic else 0
             if self.table.has_quorum and not result.fallbacks_acked:
                 call.visible_at = call.ended
+        if not self.is_atomic and isinstance(result, kvorum.Stored) and result.acks:
+            quorums.check_write(self.table.plan, call, result, options or {})
+        elif not self.is_atomic and hasattr(result, "fallback_read"):
+            quorums.check_read(self.table.plan, call, result, options or {})
 
     def run(self, call, function, /, *arguments, **options):
         """Call a method of the client, and record how ``call`` ends."""
@@ -144,13 +185,26 @@ class Caller:
         except kvorum.KvorumError as error:
             self.end(call, error)
             raise
-        self.end(call, result)
+        self.end(call, result, options)
         return result
 
     def read(self, function, /, *arguments, **options):
         """Run a call that writes nothing. Return its ``Call`` and its result."""
         call = Call(self.now)
         return call, self.run(call, function, *arguments, **options)
+
+    def listing(self, function, /, *arguments, **options):
+        """Run a listing or a range read to its end. Return its ``Call`` and a list of its rows.
+
+        The listing is as reliable as a get, unless it warns that it may be incomplete.
+        """
+        self.program.note(f"lists {function.__name__}{arguments} {options}")
+        warnings = self.program.warning_count()
+        call, rows = self.read(lambda: list(function(*arguments, **options)))
+        if self.program.warning_count() > warnings and call.is_healthy:
+            raise Mismatch("false warning: a listing of a healthy cluster may be incomplete")
+        call.is_reliable |= self.table.has_quorum and self.program.warning_count() == warnings
+        return call, rows
 
     @contextmanager
     def expecting(self, error_class, what):
@@ -198,4 +252,13 @@ class Caller:
         contents = self.contents_of(found)
         check = self.record.observe if is_single and self.is_atomic else self.record.check
         check(call, contents, self.expiry_of(found))
+        if self.table.resolution in VALUES and self.key not in self.table.sums:
+            self._check_content_types(found)
         return contents
+
+    def _check_content_types(self, found):
+        for sibling in found.siblings:
+            if sibling.value is not None:
+                written = self.table.content_types[self.key, self.encoding.number_of(sibling.value)]
+                if written and sibling.content_type not in written:
+                    raise Mismatch(f"wrong content type: {sibling} was written with {written}")

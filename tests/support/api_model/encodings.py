@@ -60,12 +60,16 @@ def _meeting(zone):
     )
 
 
+# Every call of every interface can use this encoding, so it is the default of tours.
+JSON_NUMBERS = (Encoding(kvorum.JSON, int, int, is_decimal=True),)
+BINARY = (Encoding(RAW, lambda number: b"\xff\0%d" % number, lambda value: int(value[2:])),)
+GRANTS = tuple(Encoding(model, model, lambda value: value.number) for model in (Grant, NewGrant))
 # The encodings in one row can read each other's values, so the clients of one table can mix them.
 ENCODINGS = (
     (Encoding(RAW, lambda number: b"%d" % number, int, is_decimal=True),),
     (Encoding(kvorum.TEXT, str, int, is_decimal=True),),
-    (Encoding(kvorum.JSON, int, int, is_decimal=True),),
-    (Encoding(RAW, lambda number: b"\xff\0%d" % number, lambda value: int(value[2:])),),
+    JSON_NUMBERS,
+    BINARY,
     (
         Encoding(
             kvorum.TEXT, lambda number: f"{AWKWARD}{number}", lambda text: int(text.split()[-1])
@@ -77,6 +81,6 @@ ENCODINGS = (
         for codec in (kvorum.JSON, SPACED_JSON)
     ),
     (Encoding(PICKLE, lambda number: (number, b"\x80"), lambda value: value[0]),),
-    tuple(Encoding(model, model, lambda value: value.number) for model in (Grant, NewGrant)),
+    GRANTS,
     tuple(map(_meeting, ZONES)),
 )

@@ -6,7 +6,9 @@ threads, the clients and the commands.
 
 from abc import ABC, abstractmethod
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
+from itertools import count
 from random import Random
 
 import kvorum
@@ -15,8 +17,11 @@ from tests.support.api_model.caller import Caller, LiveTable
 from tests.support.api_model.calls import NATIVE
 from tests.support.api_model.calls.all_steps import STEPS
 from tests.support.api_model.calls.dynamodb import create_item_table, scan
+from tests.support.api_model.calls.keys import read_record
 from tests.support.api_model.calls.listings import list_records
+from tests.support.api_model.calls.sequences import fill, write_record
 from tests.support.api_model.calls.tables import create_table
+from tests.support.api_model.cases import AllCases
 from tests.support.api_model.encodings import ENCODINGS
 from tests.support.api_model.model.atomic import SearchTooLong
 from tests.support.api_model.model.history import NEVER, REPLICATION_US, SECOND, Mismatch
@@ -24,6 +29,9 @@ from tests.support.api_model.model.tables import RECORD_KEYS
 from tests.support.api_model.plans import type_of
 
 POLL_US = SECOND // 10
+# The end of a kind of work that runs its step in all cases; see ``tours.py``.
+ALL_CASES = "*"
+TOUR_RUNS_MAX = 100
 
 
 class CommandError(kvorum.KvorumError):
@@ -43,10 +51,16 @@ UNAVAILABLE = (
 class Program(ABC):
     # The time since 1970 at which ``now()`` is 0.
     epoch_us = 0
+    # Whether the durations of calls are judged. A real machine may be slow.
+    is_punctual = False
 
     def __init__(self, plan, faults, folder):
         self.plan, self.faults, self.folder = plan, faults, folder
         self.n = plan.n
+        self.is_tour = any(work.kind.endswith(ALL_CASES) for work in plan.work)
+        # The lowest quorum that the cluster refuses.
+        self.above_n = plan.n + 1
+        self.timeout_us = plan.client_timeout
         self.keys = RECORD_KEYS[: plan.keys]
         self.lifetime_share = self.random_for("lifetimes").choice((0, 0.2, 0.6))
         self.clients = []
@@ -74,8 +88,8 @@ class Program(ABC):
     def new_client(self): ...
 
     @abstractmethod
-    def command(self, *words):
-        """Run ``kvorum`` with these arguments. Raises ``CommandError``."""
+    def run_command(self, *words):
+        """Run ``kvorum`` with these arguments, and return its exit code and output."""
 
     @abstractmethod
     def fail(self, text): ...
@@ -86,6 +100,17 @@ class Program(ABC):
     @abstractmethod
     def excuse(self, exemption):
         """Count a use of an exemption, or of None. Return whether it excuses a violation."""
+
+    def command(self, *words):
+        """Like ``run_command``, but raises ``CommandError`` if the command fails."""
+        result = self.run_command(*words)
+        if result.code:
+            raise CommandError(f"kvorum {words[0]} has exited with {result.code}: {result.err}")
+        return result
+
+    def warning_count(self):
+        """Return how often the calling thread was warned of an incomplete read."""
+        return 0
 
     def random_for(self, name):
         return Random(f"{self.plan.seed}/{name}")
@@ -139,6 +164,8 @@ class Program(ABC):
     def _add_table(self, plan):
         self._generation += 1
         encodings = self.random_for(f"{plan.name}/{self._generation}").choice(ENCODINGS)
+        if self.is_tour:
+            encodings = ENCODINGS[self.plan.seed]  # See ``plan_tour``.
         self.tables[plan.name] = LiveTable(plan, type_of(plan.name), self.n, encodings)
 
     def replace_table(self, table):
@@ -155,7 +182,34 @@ class Program(ABC):
         client = self.clients[(work.client - 1) % len(self.clients)]
         key, encoding = self.keys[work.key % len(self.keys)], random.choice(table.encodings)
         caller = Caller(self, client, table, key, random, encoding)
-        self._judge(caller, f"client {work.client} {work.kind}", STEPS[work.kind].run)
+        if work.kind.endswith(ALL_CASES):
+            self._tour(caller, work.kind.removesuffix(ALL_CASES))
+        else:
+            self._judge(caller, f"client {work.client} {work.kind}", STEPS[work.kind].run)
+
+    def _tour(self, c, kind):
+        """Run a step in all its cases. Each run finds a value, and its effect is read back.
+
+        The clients and the encodings take turns, so that one meets what another has written.
+        """
+        step, cases, turns = STEPS[kind], AllCases(), count()
+        if step.needs_records:
+            self._judge(c, f"before {kind}, fill", fill)
+        for _ in range(TOUR_RUNS_MAX):
+            cases.begin_step()
+            runs = [lambda c: step.run(replace(c, cases=cases))]
+            if step.needs_records:
+                runs = [write_record, *runs, read_record]
+            for run in runs:
+                # The step may have replaced its table.
+                table = self.tables[c.table.name]
+                encoding = table.encodings[next(turns) % len(table.encodings)]
+                c = replace(c, table=table, encoding=encoding, sent_before=[])
+                c.client = self.other_client(c.client)
+                self._judge(c, f"tour of {kind}", run)
+            if cases.is_complete:
+                return
+        self.fail(f"endless: {TOUR_RUNS_MAX} runs of {kind} have not reached all its cases")
 
     def _judge(self, c, what, function):
         """Run a step, and report the results and errors that the manual does not allow."""

@@ -4,6 +4,7 @@ import logging
 import os
 import traceback
 import warnings
+from collections import Counter
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -11,11 +12,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
+from greenlet import getcurrent
+
 from kvorum.cli.framework import common_options
 from kvorum.cli.importer import writer
 from kvorum.cli.undo import command as undo_command
 from kvorum.client.locks import renewal
-from kvorum.errors import OutcomeUnknown, Overloaded, UnknownTable
+from kvorum.errors import IncompleteReadWarning, OutcomeUnknown, Overloaded, UnknownTable
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import LONGEST_FAULT_US
 from kvorum.simulator.run import STARTUP_US, Result
@@ -25,9 +28,11 @@ from kvorum.simulator.trace import Trace
 from kvorum.simulator.workloads.dynamodb_sdk import RETRIED, CallFailed, Sdk
 from tests.support.api_model.calls.dynamodb import Rejected
 from tests.support.api_model.clients import ThreadedClient
+from tests.support.api_model.interfaces.client import InterfaceClient
+from tests.support.api_model.interfaces.command_line import CommandLine
 from tests.support.api_model.model.history import SECOND, FaultPeriods
 from tests.support.api_model.plans import TYPES, draw_program
-from tests.support.api_model.program import CommandError, Program
+from tests.support.api_model.program import Program
 from tests.support.api_model.threads import Lock, Threads
 from tests.support.command_line import kvorum
 
@@ -35,6 +40,7 @@ from tests.support.command_line import kvorum
 BEGIN_US = STARTUP_US + SECOND // 2
 # Every step must end within this time after the last fault.
 STEP_TIMEOUT_US = 300 * SECOND
+TOUR_TIMEOUT_US = 60 * SECOND
 UNJUDGED = "unjudged steps"
 
 
@@ -55,12 +61,15 @@ def _error_of(failure):
 
 class SimulatedProgram(Program):
     epoch_us = EPOCH
+    is_punctual = True
 
-    def __init__(self, plan, folder, trace, until=""):
+    def __init__(self, plan, folder, trace, until="", uses_commands=False):
         super().__init__(plan, FaultPeriods(map(_period_of, plan.faults)), folder)
         self.world = World(plan, trace, until, is_judged=False)
         self.threads = Threads(self.world.schedule, self._on_exception)
         self._terminal = Lock(self.threads)
+        self._uses_commands = uses_commands
+        self._warnings = Counter()
 
     def now(self):
         return self.world.schedule.now
@@ -88,14 +97,15 @@ class SimulatedProgram(Program):
         self.insist(client.learn_topology)
         return client
 
-    def command(self, *words):
+    def run_command(self, *words):
         # The output of commands is global, so only one runs at a time.
         with self._terminal:
             result = kvorum(*words)
         self.note(f"kvorum {words[0]} exits with {result.code}")
-        if result.code:
-            raise CommandError(f"kvorum {words[0]} has exited with {result.code}: {result.err}")
         return result
+
+    def warning_count(self):
+        return self._warnings[getcurrent()]
 
     def dynamodb(self, client, operation, **request):
         """Call the DynamoDB API with the retries of an SDK, and translate its errors."""
@@ -139,7 +149,15 @@ class SimulatedProgram(Program):
     def patches(self):
         """Give commands and leases the simulated network, clock and threads."""
         start = datetime.fromtimestamp(EPOCH // SECOND, UTC)
+        warn = warnings.warn_explicit
+
+        def count_and_warn(message, category, *arguments, **options):
+            self._warnings[getcurrent()] += category is IncompleteReadWarning
+            warn(message, category, *arguments, **options)
+
         return (
+            # The filters of warnings are global, so they cannot tell which thread was warned.
+            patch.object(warnings, "warn_explicit", count_and_warn),
             patch.object(common_options, "Client", self._client_of_command),
             patch.object(
                 undo_command, "now_in_utc", lambda: start + timedelta(microseconds=self.now())
@@ -154,6 +172,9 @@ class SimulatedProgram(Program):
         for number in range(self.plan.clients):
             only = members[number % len(members)] if self.plan.only_given else 0
             self.clients.append(self.new_client(only))
+        if self._uses_commands:
+            commands = CommandLine(self.run_command, self.folder)
+            self.clients = [InterfaceClient(client, commands) for client in self.clients]
 
     def _start_step(self, work):
         self.world.operations += 1
@@ -181,21 +202,23 @@ class SimulatedProgram(Program):
     def _join_threads(self):
         world, running = self.world, self.threads.running
         if running and not world.failures:
-            limit = self.now() + STEP_TIMEOUT_US
+            limit = self.now() + (TOUR_TIMEOUT_US if self.is_tour else STEP_TIMEOUT_US)
             world.schedule.run_until(limit, lambda: not running or bool(world.failures))
         if running and not world.failures:
             self.fail(f"endless: {', '.join(running.values())} did not end")
 
 
-def run_program(plan, keep_trace=False, until=""):
-    """Run a plan, as ``kvorum.simulator.run.run_plan`` does for the other workloads."""
+def run_program(plan, keep_trace=False, until="", uses_commands=False):
+    """Run a plan, as ``kvorum.simulator.run.run_plan`` does for the other workloads.
+
+    With ``uses_commands``, the steps' calls go through the command line.
+    """
     trace = Trace(keep_trace)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="kvorum-api-model-")))
-        program = SimulatedProgram(plan, folder, trace)
+        program = SimulatedProgram(plan, folder, trace, uses_commands=uses_commands)
         for one in program.patches():
             stack.enter_context(one)
-        # The model judges a listing by the faults that were injected, and not by its warnings.
         stack.enter_context(warnings.catch_warnings(action="ignore"))
         stack.enter_context(patch.object(logging.getLogger("kvorum"), "propagate", False))
         stack.enter_context(

@@ -5,11 +5,45 @@ from functools import partial
 
 import kvorum
 from tests.support.api_model.calls import CRDTS, NATIVE, VALUES, elements, keys, step
-from tests.support.api_model.model.history import Call
+from tests.support.api_model.model.history import Call, Mismatch
+from tests.support.api_model.options import read_options, write_options
+
+# One byte more than a key may have.
+LONG_KEY = "k" * 2049
 
 
 def _named(c, key):
     return key if key[1] or c.chance(0.5) else key[0]
+
+
+def _run_many(c, items, function, arguments, refused_argument, **options):
+    """Run a ``_many`` call, and record its results. ``items`` are pairs of a caller and a call.
+
+    Sometimes the call begins with ``refused_argument``, which must not affect the other items.
+    """
+    began, failure = c.now, c.choose("failure", ("", "returned", "raised"), 0.7)
+    if failure == "raised":
+        # The error says nothing about the other items, unless the cluster is healthy.
+        try:
+            function([refused_argument, *arguments], **options)
+        except kvorum.KvorumError as error:
+            is_known = isinstance(error, kvorum.TooLarge) and c.program.is_healthy_since(began)
+            for caller, call in items:
+                caller.end(call, None if is_known else kvorum.KvorumError())
+            if not isinstance(error, kvorum.TooLarge):
+                raise
+            return []
+        raise Mismatch("not refused: a key is too long")
+    results = function(
+        [refused_argument] * bool(failure) + arguments, return_exceptions=True, **options
+    )
+    refusals = [results.pop(0)] if failure else []
+    for (caller, call), result in zip(items, results, strict=True):
+        caller.end(call, result, options)
+    if any(not isinstance(one, kvorum.KvorumError) for one in refusals):
+        raise Mismatch("not refused: a key is too long")
+    _raise_first([one for one in refusals if not isinstance(one, kvorum.TooLarge)])
+    return results
 
 
 def _raise_first(results):
@@ -20,39 +54,36 @@ def _raise_first(results):
 
 @step(NATIVE, weight=1.5)
 def get_many(c):
-    wanted, began = c.some_keys(), c.now
-    results = c.open().get_many([_named(c, key) for key in wanted], return_exceptions=True)
-    for key, found in zip(wanted, results, strict=True):
-        c.end(call := Call(began), found)
+    items = [(c.at(key), Call(c.now)) for key in dict.fromkeys([*c.some_keys(), c.key])]
+    names, options = [_named(c, caller.key) for caller, _ in items], read_options(c)
+    own = [caller.key for caller, _ in items].index(c.key)
+    if (after := keys.last_write(c, items[own][1])) is not None:
+        options["after"] = {names[own]: after}
+    results = _run_many(c, items, c.open().get_many, names, LONG_KEY, **options)
+    for (caller, call), found in zip(items, results, strict=False):
         if not isinstance(found, kvorum.KvorumError):
-            c.at(key).check_found(call, found, is_single=True)
+            caller.check_found(call, found, is_single=True)
     _raise_first(results)
 
 
 def _items(c):
     """Choose the items of a bulk write, as callers. Keys can repeat."""
-    chosen = c.random.choices(c.program.keys, k=c.random.randint(1, 6))
+    chosen = [*c.random.choices(c.program.keys, k=c.random.randint(0, 5)), c.key]
     callers = {key: replace(c, key=key, sent_before=[]) for key in chosen}
     return [(callers[key], callers[key].begin()) for key in chosen]
 
 
-def _send(items, function, arguments, **options):
-    results = function(arguments, return_exceptions=True, **options)
-    for (caller, call), result in zip(items, results, strict=True):
-        caller.end(call, result)
-    _raise_first(results)
-
-
 @step(VALUES, weight=3)
 def write_many(c):
-    items, (ttl_us, lifetime), pairs = _items(c), c.lifetime(), []
-    is_blind = c.chance(0.5)
+    is_blind = c.branch("blind", (False, True))
+    items, (ttl_us, options), pairs = _items(c), keys.value_options(c), []
     context = {"context": ()} if is_blind and not c.is_atomic else {}
     for caller, call in items:
         number = c.program.new_number()
         caller.record.write(call, number, c.table.expiry(call, ttl_us), **context)
-        pairs.append((_named(c, caller.key), c.encoding.value_of(number)))
-    _send(items, c.open().put_many if is_blind else c.open().set_many, pairs, **lifetime)
+        pairs.append((_named(c, caller.key), caller.value_of(number, options)))
+    function = c.open().put_many if is_blind else c.open().set_many
+    _raise_first(_run_many(c, items, function, pairs, (LONG_KEY, pairs[0][1]), **options))
 
 
 @step(NATIVE, weight=0.5)
@@ -60,13 +91,23 @@ def delete_many(c):
     items = _items(c)
     for caller, call in items:
         caller.record.delete(call)
-    _send(items, c.open().delete_many, [_named(c, caller.key) for caller, _ in items])
+    names = [_named(c, caller.key) for caller, _ in items]
+    _raise_first(_run_many(c, items, c.open().delete_many, names, LONG_KEY, **write_options(c)))
+
+
+@step(NATIVE, weight=0.1, needs_records=False)
+def call_with_no_keys(c):
+    table = c.open()
+    calls = [table.get_many, table.set_many, table.put_many, table.delete_many]
+    for call in [*calls, *([c.open_elements().get_many] if c.table.resolution in CRDTS else [])]:
+        if call([]) != []:
+            raise Mismatch(f"wrong result: {call.__name__} has results for no keys")
 
 
 @step(NATIVE, weight=2)
 def send_together(c):
     """Write one record from several tasks of the asyncio client, as ``asyncio.gather`` does."""
-    c = replace(c, client=c.client.asyncio)
+    c = replace(c, client=c.client.asyncio, cases=None)
     if c.table.resolution in CRDTS:
         writes = (elements.add_to_counter if c.table.resolution == "counter" else elements.change,)
     else:

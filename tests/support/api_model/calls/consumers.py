@@ -12,7 +12,7 @@ import kvorum
 from kvorum.simulator.exemptions import Exemption
 from kvorum.triggers import DeadLetters, drop_trigger, run_trigger
 from tests.support.api_model.calls import CRDTS, NATIVE, VALUES, step
-from tests.support.api_model.calls.keys import set_value
+from tests.support.api_model.calls.keys import write_value
 from tests.support.api_model.calls.listings import text_of
 from tests.support.api_model.model.history import SECOND, Call, Mismatch, Outcome
 from tests.support.api_model.model.tables import RECORD_KEYS
@@ -237,7 +237,7 @@ def trigger(c):
     """Run a trigger until it is idle. Sometimes its handler fails for one key."""
     failing_key = c.key if c.chance(0.3) else None
     if failing_key and c.table.resolution in VALUES:
-        set_value(c)  # So that there is a change to fail for.
+        write_value(c)  # So that there is a change to fail for.
     # A trigger gives up after 20 dead letters in a row.
     with suppress(*[kvorum.TriggerFailed] * bool(failing_key)):
         _trigger(c, _copy(c, "trigger", _trigger_to_the_end), failing_key)

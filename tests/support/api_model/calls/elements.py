@@ -1,18 +1,19 @@
 """Sets, maps and counters."""
 
+from dataclasses import replace
+from functools import partial
+
 import kvorum
 from tests.support.api_model.caller import FIELD_PREFIX
 from tests.support.api_model.calls import CRDTS, ELEMENTS, step
-from tests.support.api_model.model.history import Call, Mismatch
+from tests.support.api_model.calls.keys import afterwards, last_write
+from tests.support.api_model.model.history import SECOND, Call, Mismatch
 from tests.support.api_model.model.records import NAMES
+from tests.support.api_model.options import write_options
 
 
 def _open(c):
     return c.open_elements()[c.key if c.key[1] else c.key[0]]
-
-
-def _names(c, most):
-    return c.random.sample(NAMES, c.random.randint(0, most))
 
 
 def python_form(c, written, removed=()):
@@ -28,36 +29,40 @@ def new_elements(c, names):
     return {name: c.program.new_number() if c.record.is_map else name for name in names}
 
 
-def _run_change(c, written, removed, function, ttl_us=0, **rule):
+def _run_change(c, written, removed, function, ttl_us=0, options=None, **rule):
     c.program.note(f"writes {written} and removes {removed}, for {ttl_us} us, {rule}")
     call = c.begin()
     finish = c.record.change(call, written, removed, c.table.element_rule(call, ttl_us, **rule))
     try:
-        return c.run(call, function)
+        return c.run(call, function, **options or {})
     finally:
         finish()
 
 
+def write_elements(c, names):
+    written = new_elements(c, names)
+    _run_change(c, written, (), lambda: _open(c).change(*python_form(c, written)))
+
+
 @step(CRDTS, weight=4)
 def read(c):
-    call, options = Call(c.now), {}
-    if c.table.stored[c.key] and c.chance(0.3):
-        write, stored = c.table.stored[c.key][-1]
-        call.after.append(write)
-        options["after"] = stored.context_text
+    call = Call(c.now)
+    options = {} if (after := last_write(c, call)) is None else {"after": after}
     c.record.check(call, c.contents(c.run(call, _open(c).read, **options)))
 
 
 @step(ELEMENTS, weight=8)
 def change(c):
-    written = new_elements(c, _names(c, 3))
-    removed = [name for name in _names(c, 2) if name not in written]
+    writes, removes = c.branch("sizes", ((3, 0), (2, 2), (0, 2), (0, 0)), 0.2)
+    names = c.random.sample(NAMES, len(NAMES))
+    written = new_elements(c, names[: c.random.randint(min(writes, 1), writes)])
+    removed = names[len(written) :][:removes]
     ttl_us, options = c.lifetime()
     if not (written or removed or ttl_us):
         if _open(c).change() is not None:
             raise Mismatch("wrong result: an empty change has returned a result")
         return
-    extend_only = bool(ttl_us and written) and c.chance(0.3)
+    extend_only = bool(ttl_us and written) and c.choose("extend only", (False, True), 0.4)
     if extend_only:
         options["extend_only"] = True
     arguments = python_form(c, written, removed)
@@ -68,23 +73,55 @@ def change(c):
     _run_change(c, written, removed, function, ttl_us, extend_only=extend_only)
 
 
+@step(ELEMENTS, weight=0.3)
+def outlive_first_lifetime(c):
+    """All elements expire together, so a later change extends or shortens the earlier ones."""
+    lifetimes = c.choose("lifetimes", (((1, False), (3600, True)), ((3600, False), (1, False))))
+    for name, (seconds, extend_only) in zip(NAMES, lifetimes, strict=False):
+        written = new_elements(c, [name])
+        function = partial(_open(c).change, *python_form(c, written), ttl_seconds=seconds)
+        options = {"extend_only": extend_only}
+        _run_change(afterwards(c), written, (), function, seconds * SECOND, options, **options)
+    # The lifetime stays when the element that has set it is removed.
+    removal = partial(_open(c).change, *python_form(c, {}, [name]))
+    _run_change(afterwards(c), {}, [name], removal)
+    c.program.sleep(3 * SECOND // 2)
+    read(replace(c, cases=None))
+
+
+@step(ELEMENTS, weight=0.2)
+def remove_with_quorum(c):
+    """Only HTTP and the command line have quorum options for a change."""
+    if not hasattr(c.client, "interface"):
+        return
+    arguments = python_form(c, {}, NAMES[:2])
+    with c.expecting(kvorum.BadRequest, "a removal with w above n"):
+        _open(c).change(*arguments, w=c.program.above_n)
+    _run_change(c, {}, NAMES[:2], partial(_open(c).change, *arguments), 0, write_options(c))
+
+
 @step(ELEMENTS)
 def touch_elements(c):
     ttl_us, lifetime = c.lifetime()
 
-    def function():
-        return c.open().touch(c.key[0], **lifetime, **c.where)
-
-    _run_change(c, {}, (), function, ttl_us, is_touch=True)
+    function = partial(c.open().touch, c.key[0], **lifetime, **c.where)
+    _run_change(c, {}, (), function, ttl_us, write_options(c), is_touch=True)
 
 
 @step(("set",), weight=4)
 def like_a_set(c):
     tags, name = _open(c), c.random.choice(NAMES)
     element = c.encoding.value_of(name)
-    action = c.random.randrange(5)
+    action, names = c.choose("action", range(8)), c.random.sample(NAMES, 3)
+    several = [c.encoding.value_of(one) for one in names]
     if action == 0:
         _run_change(c, {name: name}, (), lambda: tags.add(element))
+    elif action == 5:
+        _run_change(c, {}, names, lambda: tags.discard(*several))
+    elif action == 6:
+        _run_change(c, new_elements(c, names), (), lambda: tags.add(*several))
+    elif action == 7:
+        _run_change(c, {}, names, lambda: tags.__isub__(several))
     elif action == 1:
         _run_change(c, {name: name}, (), lambda: tags.__ior__([element]))
     elif action == 2:
@@ -106,8 +143,10 @@ def like_a_map(c):
     cart, name = _open(c), c.random.choice(NAMES)
     written = new_elements(c, [name])
     fields, (field,) = python_form(c, written, [name])
-    action = c.random.randrange(5)
-    if action == 0:
+    action = c.choose("action", range(6))
+    if action == 5:
+        _run_change(c, written, (), lambda: cart.update(**fields))
+    elif action == 0:
         _run_change(c, written, (), lambda: cart.__setitem__(field, fields[field]))
     elif action == 1:
         _run_change(c, written, (), lambda: cart.update(fields))
@@ -129,11 +168,17 @@ def clear(c):
     c.run(call, _open(c).clear)
 
 
+def add_amount(c, *amounts):
+    """Add one amount, or else the default amount."""
+    call = c.begin()
+    c.record.add(call, amounts[0] if amounts else 1)
+    c.run(call, _open(c).add, *amounts)
+
+
 @step(("counter",), weight=10)
 def add_to_counter(c):
-    call, amount = c.begin(), c.random.randint(-999_999, 999_999)
-    c.record.add(call, amount)
-    c.run(call, _open(c).add, amount)
+    amount = c.random.randint(-999_999, 999_999)
+    add_amount(c, *c.choose("amount", ([amount], [-abs(amount)], [0], []), 0.8))
 
 
 @step(("counter",))
@@ -150,7 +195,8 @@ def expire_counter(c):
 
 @step(CRDTS)
 def read_many(c):
-    wanted = c.some_keys()
-    call, results = c.read(c.open_elements().get_many, wanted)
+    wanted, call = list(dict.fromkeys([*c.some_keys(), c.key])), Call(c.now)
+    options = {} if (after := last_write(c, call)) is None else {"after": {c.key: after}}
+    results = c.run(call, c.open_elements().get_many, wanted, **options)
     for key, plain in zip(wanted, results, strict=True):
         c.table.records[key].check(call, c.contents(plain))

@@ -4,9 +4,16 @@ from tests.support.api_model.calls import CRDTS, NATIVE, step
 from tests.support.api_model.calls.keys import check_present
 from tests.support.api_model.model.history import Mismatch
 from tests.support.api_model.model.tables import RECORD_KEYS
+from tests.support.api_model.options import check_read, read_options
 
-PREFIXES = ("", "", "a", "ab", "b/", "r", "z")
-BOUNDS = (None, None, "1", "2", "3", "4")
+PREFIXES = ("", "a", "ab", "b/", "r", "z")
+# The sort keys are "", "1", "2/é" and "3". Each bound is on a record, between two, or beyond all.
+# The third number is the limit.
+RANGES = (
+    (None, None, None), ("1", "3", None), ("1", None, 2), (None, "3", 3), ("2", "4", None),
+    ("", "2/é", None), ("1", "1", None), ("3", "1", None), (None, "", None), ("4", None, None),
+    (None, None, 1), ("1", "3", 1), (None, None, 0),
+)  # fmt: skip
 
 
 def text_of(key):
@@ -23,8 +30,13 @@ def _by_key(pairs, covered):
     return listed
 
 
-def _check_records(c, call, pairs, covered):
+def _check_records(c, call, pairs, covered, options):
     listed = _by_key(pairs, covered)
+    for found in listed.values():
+        if found.fallback_read or found.may_miss_acknowledged:
+            call.is_reliable = call.is_healthy
+        if not c.is_atomic:
+            check_read(c.table.plan, call, found, options)
     for key in covered:
         if key not in listed:
             c.table.records[key].check(call, c.record.empty)
@@ -34,37 +46,47 @@ def _check_records(c, call, pairs, covered):
             c.at(key).check_found(call, listed[key])
 
 
+def _rows_of(records):
+    return [(one.key, one.sort_key, one.found) for one in records]
+
+
+def _as_elements(c):
+    return c.table.resolution in CRDTS and c.branch("as elements", (False, True))
+
+
 def _with_prefix(c):
-    prefix = c.random.choice(PREFIXES)
+    prefix = c.choose("prefix", PREFIXES, 0.2)
     return prefix, [key for key in RECORD_KEYS if key[0].startswith(prefix)]
 
 
 @step(NATIVE)
-def list_records(c, prefix=None):
+def list_records(c, prefix=None, options=None):
     prefix, covered = _with_prefix(c) if prefix is None else (prefix, RECORD_KEYS)
-    call, records = c.read(lambda: list(c.open().records(prefix=prefix)))
-    _check_records(c, call, [(one.key, one.sort_key, one.found) for one in records], covered)
+    options = read_options(c) if options is None else options
+    call, records = c.listing(c.open().records, prefix=prefix, **options)
+    _check_records(c, call, _rows_of(records), covered, options)
 
 
 @step(NATIVE, weight=0.5)
 def list_items(c):
-    prefix, covered = _with_prefix(c)
+    as_elements, (prefix, covered) = _as_elements(c), _with_prefix(c)
     covered = [key for key in covered if not key[1]]
-    if c.table.resolution in CRDTS and c.chance(0.5):
-        call, items = c.read(lambda: list(c.open_elements().items(prefix=prefix)))
+    if as_elements:
+        call, items = c.listing(c.open_elements().items, prefix=prefix)
         listed = _by_key([(key, "", plain) for key, plain in items], covered)
         for key in covered:
             c.table.records[key].check(call, c.contents(listed.get(key)))
     else:
-        call, items = c.read(lambda: list(c.open().items(prefix=prefix)))
-        _check_records(c, call, [(key, "", found) for key, found in items], covered)
+        options = read_options(c)
+        call, items = c.listing(c.open().items, prefix=prefix, **options)
+        _check_records(c, call, [(key, "", found) for key, found in items], covered, options)
 
 
 @step(NATIVE, weight=0.5)
 def list_keys(c):
-    prefix, covered = _with_prefix(c)
-    table = c.open_elements() if c.table.resolution in CRDTS and c.chance(0.5) else c.open()
-    call, keys = c.read(lambda: list(table.keys(prefix=prefix)))
+    as_elements, (prefix, covered) = _as_elements(c), _with_prefix(c)
+    table, options = (c.open_elements(), {}) if as_elements else (c.open(), read_options(c))
+    call, keys = c.listing(table.keys, prefix=prefix, **options)
     listed = _by_key([(key, "", None) for key in keys], [(key, "") for key, _ in covered])
     for key in covered:
         if (key[0], "") in listed:
@@ -75,17 +97,17 @@ def list_keys(c):
 
 @step(NATIVE)
 def read_range(c):
-    start, end = c.random.choice(BOUNDS), c.random.choice(BOUNDS)
-    reverse, limit = c.chance(0.5), c.random.choice((None, None, 1, 2))
-    options = {"start": start, "end": end, "reverse": reverse, "limit": limit}
-    call, records = c.read(lambda: list(c.open().range("r", **options)))
+    reverse = c.branch("reverse", (False, True))
+    start, end, limit = c.choose("range", RANGES)
+    options = {"start": start, "end": end, "reverse": reverse, "limit": limit} | read_options(c)
+    call, records = c.listing(c.open().range, "r", **options)
+    first, last = start or "", "z" if end is None else end
     covered = sorted(
-        (key for key in RECORD_KEYS if key[0] == "r" and (start or "") <= key[1] < (end or "z")),
-        reverse=reverse,
+        (key for key in RECORD_KEYS if key[0] == "r" and first <= key[1] < last), reverse=reverse
     )
     listed = [("r", text_of(one.sort_key)) for one in records]
     if listed != [key for key in covered if key in listed][:limit]:
         raise Mismatch(f"wrong listing: range({options}) has returned {listed}")
     if len(listed) == limit:
-        covered = covered[: covered.index(listed[-1]) + 1]
-    _check_records(c, call, [(one.key, one.sort_key, one.found) for one in records], covered)
+        covered = covered[: covered.index(listed[-1]) + 1] if listed else []
+    _check_records(c, call, _rows_of(records), covered, options)

@@ -13,6 +13,7 @@ def settings_of(table):
     plan, settings = table.plan, {"resolution": table.resolution}
     if table.resolution != "atomic":
         settings |= {"r": plan.r, "w": plan.w, "sloppy": plan.sloppy}
+        settings["durability"] = plan.durability.name.lower()
     if plan.ttl_seconds:
         settings["ttl_seconds"] = plan.ttl_seconds
     return settings

@@ -32,7 +32,7 @@ def export_and_import(c):
     """Export a table now, and import the file into a table that has other contents."""
     program, name = c.program, f"{c.table.name}-copy{c.program.new_number()}"
     formats = ("jsonl", "jsonl.gz", *["csv"] * (c.table.resolution in VALUES))
-    file = program.folder / f"{name}.{c.random.choice(formats)}"
+    file = program.folder / f"{name}.{c.choose('format', formats)}"
     call, _ = c.read(program.command, "export", str(file), "--table", c.table.name)
     if program.is_healthy_until_end():
         _import(c, call, file, name)
@@ -102,32 +102,40 @@ def _write_other_contents(c, name):
 @step(NATIVE, weight=0.15)
 def undo(c):
     """Let the program write for a while under a continuous backup, and then undo those writes."""
-    program, table = c.program, c.table
-    if not program.is_healthy_until_end() or program.parts.get("undo"):
+    if not c.program.is_healthy_until_end() or c.program.parts.get("undo"):
         return
-    program.parts["undo"] = folder = program.folder / "backup"
+    c.program.parts["undo"] = True
+    try:
+        under_backup(c, partial(_undo_a_period, c))
+    finally:
+        c.table.is_reserved = c.table.is_dropped
+
+
+def wall_clock(c):
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=c.program.epoch_us + c.now)
+
+
+def under_backup(c, function):
+    """Start a continuous backup, and call a function with its folder while the backup runs."""
+    program, stopping = c.program, []
+    folder = program.folder / f"backup{program.new_number()}"
     folder.mkdir()
-
-    def wall():
-        return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=program.epoch_us + c.now)
-
-    service = ContinuousBackup(program.new_client(), folder, now=wall, intervals=INTERVALS)
-    stopping = []
+    now = partial(wall_clock, c)
+    service = ContinuousBackup(program.new_client(), folder, now=now, intervals=INTERVALS)
 
     def serve():
         with closing(service):
             while not stopping:
                 service.step()
 
-    def revert():
+    def call():
         try:
-            program.wait_until(lambda: service.reported is not None or table.is_dropped)
-            _undo_a_period(c, folder, wall)
+            program.wait_until(lambda: service.reported is not None or c.table.is_dropped)
+            function(folder)
         finally:
             stopping.append(True)
-            table.is_reserved = table.is_dropped
 
-    program.together([serve, revert])
+    program.together([serve, call])
 
 
 def _pause_writes(c):
@@ -136,10 +144,10 @@ def _pause_writes(c):
     c.program.sleep(UNDO_MARGIN_US)
 
 
-def _undo_a_period(c, folder, wall):
+def _undo_a_period(c, folder):
     program, table = c.program, c.table
     _pause_writes(c)
-    since, (call, before) = wall(), c.read(_read_all, c)
+    since, (call, before) = wall_clock(c), c.read(_read_all, c)
     contents = {key: c.at(key).check_found(call, found) for key, found in before.items()}
     program.sleep(UNDO_MARGIN_US)
     table.is_reserved = table.is_dropped
@@ -147,7 +155,7 @@ def _undo_a_period(c, folder, wall):
     program.sleep(BAD_PERIOD_US)
     _pause_writes(c)
     call = c.begin()
-    times = ["--since", since.isoformat(), "--until", wall().isoformat()]
+    times = ["--since", since.isoformat(), "--until", wall_clock(c).isoformat()]
     for key, found in before.items():
         expiry = _expiry_after_undo(c, found)
         table.records[key].overwrite(call, contents[key], lambda expiry=expiry: expiry)
