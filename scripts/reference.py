@@ -31,7 +31,10 @@ EXAMPLES: Final = {
     "kvorum get": "kvorum get alice --table carts",
     "kvorum put": "kvorum put alice book --ttl 3600\nkvorum put alice --file picture.png",
     "kvorum add": "kvorum add alice book=2 --table carts\nkvorum add alice vip new --table tags",
-    "kvorum delete": "kvorum delete alice\nkvorum delete alice book --table carts",
+    "kvorum delete": (
+        "kvorum delete alice\nkvorum delete alice book --table carts\n"
+        "kvorum delete --prefix tmp: --table carts\nkvorum delete --stdin --yes < keys.txt"
+    ),
     "kvorum range": "kvorum range sensor-7 --from 2026-11 --reverse --limit 10",
 }
 

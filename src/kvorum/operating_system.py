@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 IS_POSIX: Final = hasattr(os, "fork")
 PROC: Final = "/proc"  # This file system exists only on Linux.
+# The terminal of this process, which can be read even if standard input is a pipe.
+TERMINAL_DEVICE: Final = "/dev/tty" if IS_POSIX else "CON"
 # Flags of os.open that Windows lacks.
 O_DIRECTORY: Final[int] = getattr(os, "O_DIRECTORY", 0)
 O_NOFOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)

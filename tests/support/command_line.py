@@ -2,9 +2,10 @@
 
 import io
 import json
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import nullcontext, redirect_stderr, redirect_stdout
 from functools import partial
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 
@@ -22,10 +23,13 @@ class CommandResult(NamedTuple):
     err: str
 
 
-def kvorum(*words: str) -> CommandResult:
-    """Run a command and capture its output."""
+def kvorum(*words: str, stdin: bytes | None = None) -> CommandResult:
+    """Run a command and capture its output. ``stdin`` replaces its standard input."""
     out, err = io.TextIOWrapper(io.BytesIO(), "utf-8"), io.StringIO()
-    with redirect_stdout(out), redirect_stderr(err):
+    given = (
+        nullcontext() if stdin is None else patch("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
+    )
+    with given, redirect_stdout(out), redirect_stderr(err):
         code = main.run(words)
         out.seek(0)
         return CommandResult(code, out.read(), err.getvalue())

@@ -88,7 +88,7 @@ class Program(ABC):
     def new_client(self): ...
 
     @abstractmethod
-    def run_command(self, *words):
+    def run_command(self, *words, stdin=None):
         """Run ``kvorum`` with these arguments, and return its exit code and output."""
 
     @abstractmethod

@@ -61,10 +61,10 @@ class RealProgram(Program):
     def new_client(self):
         return kvorum.connect(self._address, timeout_seconds=60)
 
-    def run_command(self, *words):
+    def run_command(self, *words, stdin=None):
         # The option must precede a "--".
         end = words.index("--") if "--" in words else len(words)
-        return run_command(*words[:end], "--nodes", self._address, *words[end:])
+        return run_command(*words[:end], "--nodes", self._address, *words[end:], stdin=stdin)
 
     def fail(self, text):
         self.failures.append(text)

@@ -97,10 +97,10 @@ class SimulatedProgram(Program):
         self.insist(client.learn_topology)
         return client
 
-    def run_command(self, *words):
+    def run_command(self, *words, stdin=None):
         # The output of commands is global, so only one runs at a time.
         with self._terminal:
-            result = kvorum(*words)
+            result = kvorum(*words, stdin=stdin)
         self.note(f"kvorum {words[0]} exits with {result.code}")
         return result
 

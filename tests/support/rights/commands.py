@@ -1,6 +1,7 @@
 """The commands. They run in this process, in a temporary directory."""
 
 import subprocess
+from functools import partial
 from inspect import signature
 from itertools import count
 from pathlib import Path
@@ -28,7 +29,7 @@ def _in_own_process(*words):
 
 def _run(user, line):
     # The load generator of ``kvorum bench`` would leave a process of multiprocessing behind.
-    run = _in_own_process if line.startswith("bench") else kvorum
+    run = _in_own_process if line.startswith("bench") else partial(kvorum, stdin=b"w\n")
     result = run(*line.split(), "--nodes", user.url)
     output = (result.out + result.err).encode()
     if result.code == 0:
@@ -82,6 +83,8 @@ _CASES = [
     _command("get (item)", Need.READ, f"k --sort-key 1 {TABLE}", is_for_dynamodb=True),
     _command("put", Need.WRITE, f"w 1 {TABLE}"),
     _command("delete", Need.WRITE, f"w {TABLE}", given=with_record),
+    _command("delete (prefix)", Need.WRITE, f"--prefix w --yes {TABLE}", given=with_record),
+    _command("delete (standard input)", Need.WRITE, f"--stdin --yes {TABLE}", given=with_record),
     _command("add", Need.WRITE, f"w 1 {TABLE}", given=with_record),
     _command("touch", Need.WRITE, f"w --ttl 600 {TABLE}", given=with_record),
     _for_both("keys", Need.READ, TABLE),

@@ -11,19 +11,30 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
-from kvorum.admin.json_views import context_from_text, found_document, stored_document
+from msgspec import to_builtins
+
+from kvorum.admin.json_views import (
+    context_from_text,
+    found_document,
+    stored_document,
+    text_document,
+)
 from kvorum.bounded_input import read_file, read_stream
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
     Durability,
+    HexKey,
     Nodes,
     R,
     RecordName,
     Sloppy,
+    SortKey,
+    TableName,
     Timeout,
     Via,
     W,
+    Yes,
     connect_to,
     dynamodb_table,
     table_named,
@@ -31,13 +42,14 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.error_handling import NotFound, using
 from kvorum.cli.framework.output import acks_text, out, typed_bytes
-from kvorum.cli.framework.parser import BadParameter, Verbatim
+from kvorum.cli.framework.parser import BadParameter, MissingParameter, Verbatim
 from kvorum.client.arguments import JSON, put_options
 from kvorum.client.ops.requests import make_change
 from kvorum.client.results import Found, Sibling, Stored, live_versions, oldest_first
 from kvorum.client.sync_client import Client
 from kvorum.config import VALUE_BYTES_LIMIT
 from kvorum.errors import (
+    BadRequest,
     Conflict,
     KvorumError,
     QuorumNotMet,
@@ -47,7 +59,13 @@ from kvorum.errors import (
 )
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.crdt_set_map import encode_element_removal
+from kvorum.model.records.crdt_set_map import (
+    REMOVE_EQUAL_JSON,
+    encode_element_removal,
+    unpack_field,
+    with_option,
+)
+from kvorum.model.tables import DEFAULT_TABLE
 
 if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable
@@ -97,6 +115,7 @@ class WriteOptions(NamedTuple):
 
 
 DEFAULT_WRITE_OPTIONS: Final = WriteOptions()
+SEVERAL_KEYS: Final = "To delete several keys, use --prefix or --stdin"
 COUNTER_USAGE: Final = (
     "a counter is changed by adding exactly one number. To reset it to 0, use `kvorum delete KEY`"
 )
@@ -334,10 +353,22 @@ def touch(
 
 
 def delete(
-    record: RecordName,
+    key: Annotated[str | None, "KEY", "The key, as UTF-8 text."] = None,
+    table: TableName = DEFAULT_TABLE,
+    sort_key: SortKey = "",
+    hex_key: HexKey = False,
     elements: Annotated[
         list[str] | None, "ELEMENT...", "Remove only these elements from a set or map."
     ] = None,
+    prefixes: Annotated[
+        list[str] | None,
+        "--prefix TEXT",
+        "Instead of KEY: delete all keys that begin with this text. Can be repeated.",
+    ] = None,
+    stdin: Annotated[
+        bool, "--stdin", "Instead of KEY: delete the keys on standard input, one per line."
+    ] = False,
+    yes: Yes = False,
     context: Context = None,
     blind: Blind = False,
     r: R = None,
@@ -346,43 +377,87 @@ def delete(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Delete a key, or some elements of a set or map.
+    """Delete a key, several keys, or some elements of a set or map.
 
     The command first reads the key and deletes the versions that it finds, unless you pass
     --context or --blind. Exits with 3 if there is nothing to delete.
 
     Write a set's element as `kvorum get` prints it. A string needs its quotes only if the set also
-    has a number or other JSON value with the same text. A missing element is not an error.
+    has a number or other JSON value with the same text. A missing element or field is reported, but
+    is not an error.
+
+    With --prefix or --stdin, each key is deleted with the records under all its sort keys. The
+    command says how many keys it has found, and asks before it deletes them. --hex-key applies to
+    the prefixes and the lines too.
     """
-    key, sort_key = record.keys
+    if prefixes is not None or stdin:
+        if key is not None or sort_key or context is not None or blind or (prefixes and stdin):
+            raise SettingsInvalid(
+                "--prefix and --stdin cannot be combined with each other, or with KEY, --sort-key, "
+                "--context or --blind"
+            )
+        # Imported here so that deletes of a single key start faster.
+        from kvorum.cli.data.bulk_delete import BulkDelete, read_lines
+
+        texts = prefixes or (line.decode("utf-8", "surrogateescape") for line in read_lines())
+        given = [*dict.fromkeys(RecordName(text, hex_key=hex_key).keys[0] for text in texts)]
+        if prefixes and not all(given):
+            raise SettingsInvalid(
+                "--prefix is empty, which would delete every key. To delete a whole table, use "
+                "`kvorum table drop`"
+            )
+        with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
+            deletion = BulkDelete(client, table, r, write._asdict())
+            if stdin:
+                deletion.find_keys(given)
+            for prefix in given if prefixes else ():
+                deletion.find_prefix(prefix)
+            deletion.run(yes, has_read_stdin=stdin)
+        return
+    if key is None:
+        raise MissingParameter("KEY is missing; to delete several keys, use --prefix or --stdin")
     check_exclusive_write_options(context, blind)
+    if elements and (context is not None or write.retry):
+        raise SettingsInvalid("--context and --retry cannot be used to remove elements")
+    record = RecordName(key, table, sort_key, hex_key)
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         if elements:
-            removed = remove_elements(client, record, elements, r, write)
-            show_stored(record.key, removed, client.topology)
-            return
-        table = client.table(record.table)
-        if context is not None:
-            causal_context = context_from_text(context)
-        elif blind:
-            causal_context = b""
+            remove_elements(client, record, elements, r, write, blind)
         else:
-            with explaining_read_failure(
-                client, record.table, "--context CONTEXT to delete without reading first"
-            ):
-                found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
-            _warn_if_possibly_stale(found)
-            if not found.values:
-                raise NotFound(f"{record} has no value to delete{_fallback_caveat(found)}")
-            causal_context = found.context
-        try:
-            stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
-        except Conflict:
-            if blind or context is not None:
-                raise
-            # As in ``put``, the command's own read is not a condition.
-            stored = table.delete(key, sort_key=sort_key, **write._asdict())
-        show_stored(record.key, stored, client.topology)
+            _delete_record(client, record, context, blind, r, write)
+
+
+def _delete_record(
+    client: Client,
+    record: RecordName,
+    context: str | None,
+    blind: bool,
+    r: int | None,
+    write: WriteOptions,
+) -> None:
+    key, sort_key = record.keys
+    table = client.table(record.table)
+    if context is not None:
+        causal_context = context_from_text(context)
+    elif blind:
+        causal_context = b""
+    else:
+        with explaining_read_failure(
+            client, record.table, "--context CONTEXT to delete without reading first"
+        ):
+            found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+        _warn_if_possibly_stale(found)
+        if not found.values:
+            raise NotFound(f"{record} has no value to delete{_fallback_caveat(found)}")
+        causal_context = found.context
+    try:
+        stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
+    except Conflict:
+        if blind or context is not None:
+            raise
+        # As in ``put``, the command's own read is not a condition.
+        stored = table.delete(key, sort_key=sort_key, **write._asdict())
+    show_stored(record.key, stored, client.topology)
 
 
 Elements = Annotated[
@@ -474,29 +549,55 @@ def add_elements(
 
 
 def remove_elements(
-    client: Client, record: RecordName, texts: list[str], r: int | None, write: WriteOptions
-) -> Stored[Any]:
-    """Remove command-line elements from a set, or fields from a map."""
+    client: Client,
+    record: RecordName,
+    texts: list[str],
+    r: int | None,
+    write: WriteOptions,
+    blind: bool,
+) -> None:
+    """Remove elements from a set or fields from a map, and report those that were missing."""
     # Imported here because most tables do not need it.
-    from kvorum.client.api.crdt_types import map_change
+    from kvorum.client.api.crdt_types import map_change, set_change
 
     key, sort_key = record.keys
     kind = _resolution(client, record.table)
     if kind == "counter":
-        raise BadParameter(COUNTER_USAGE)
+        raise BadParameter(f"{COUNTER_USAGE}. {SEVERAL_KEYS}")
+    if kind not in ("set", "map"):
+        raise BadRequest(
+            f"nothing was deleted, because {texts[0]!r} would name an element, and table "
+            f"{record.table!r} has no sets or maps. {SEVERAL_KEYS}"
+        )
+    missing: list[str] = []
     if kind == "map":
         change = map_change(JSON, {}, texts)
-    else:
-        # If the table does not hold sets, the node rejects the change.
-        sloppy = write.sloppy
-        found = client.table(record.table).get(key, sort_key=sort_key, r=r, sloppy=sloppy)
-        change = _set_removals(found, texts)
+    elif blind:
+        change = with_option(set_change(JSON, (), map(read_value, texts)), REMOVE_EQUAL_JSON)
+    if not blind:
+        with explaining_read_failure(client, record.table, "--blind to remove without reading"):
+            found = client.table(record.table).get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+        if kind == "map":
+            names = {unpack_field(field)[0] for field in found.data}
+            missing = [text for text in texts if typed_bytes(text) not in names]
+        else:
+            change, missing = _set_removals(found, texts)
     options = put_options(write.w, write.durability, write.sloppy, None)
-    return client.runtime.run(make_change(record.table, key, sort_key, change, options))
+    stored = client.runtime.run(make_change(record.table, key, sort_key, change, options))
+    for text in missing:
+        out.note(f"{text!r} was not in the {kind}")
+    if len(missing) == len(texts):
+        out.note(f"nothing was removed from {record}. {SEVERAL_KEYS}")
+    document = to_builtins(stored_document(record.key, stored, client.topology))
+    out.json(document | {"missing": [text_document(text) for text in missing]})
+    out.line(f"ok: {acks_text(client.topology, stored.acks)}")
 
 
-def _set_removals(found: Found[bytes], texts: list[str]) -> bytes:
-    """Encode the removal of the stored elements that ``kvorum get`` prints as these texts."""
+def _set_removals(found: Found[bytes], texts: list[str]) -> tuple[bytes, list[str]]:
+    """Encode the removal of the stored elements that ``kvorum get`` prints as these texts.
+
+    Also return the texts that match no element.
+    """
     from kvorum.model.records.element_json import canonical_json
 
     removals: dict[bytes, list[bytes]] = {}
@@ -505,14 +606,15 @@ def _set_removals(found: Found[bytes], texts: list[str]) -> bytes:
         removal = encode_element_removal(version.content_type, version.data)
         removals.setdefault(form, []).append(removal)
     parts: list[bytes] = []
+    missing: list[str] = []
     for text in texts:
         as_json = canonical_json(json.dumps(read_value(text)).encode())
         stored = removals.get(as_json) or removals.get(canonical_json(typed_bytes(text), True))
-        if not stored and found.resolution is Resolution.SET:
-            out.note(f"{text!r} was not in the set")
+        if not stored:
+            missing.append(text)
         # The node may find the element although this command's read has missed it.
         parts += stored or [encode_element_removal(b"", JSON.encoded(read_value(text)))]
-    return b"".join(parts)
+    return b"".join(parts), missing
 
 
 def _resolution(client: Client, table: str) -> str:

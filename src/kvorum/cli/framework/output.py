@@ -15,7 +15,7 @@ import json
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from time import monotonic
 from typing import Final, TextIO
 
@@ -26,6 +26,7 @@ from kvorum.cli.framework.stdio import columns_of, is_terminal, takes_styles, wr
 from kvorum.client.results import Ack
 from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
+from kvorum.operating_system import TERMINAL_DEVICE
 from kvorum.text_encoding import cut_text
 
 MIN_COLUMN_WIDTH: Final = 4  # A wrapped column is never narrower than this.
@@ -147,22 +148,32 @@ class Output:
 out: Final = Output()
 
 
-def require_consent(question: str, yes: bool, nothing_done: str) -> None:
+def require_consent(
+    question: str, yes: bool, nothing_done: str, *, has_read_stdin: bool = False
+) -> None:
     """Ask for confirmation unless ``yes`` is set, and raise if the user does not agree.
 
     The prompt needs a terminal on standard input and standard error. Standard output does not
-    matter, so a command also asks when its results go to a pipe.
+    matter, so a command also asks when its results go to a pipe. A command that has read its data
+    from standard input gets the answer from the process's terminal instead.
     """
     if yes:
         return
-    if sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
-        raise SettingsInvalid(
-            f"{nothing_done}: there is no terminal to ask for confirmation; add --yes to proceed"
-        )
-    sys.stderr.write(f"{question} [y/N]: ")
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise CommandFailed(nothing_done)
+    with ExitStack() as stack:
+        answers: TextIO | None = sys.stdin
+        if has_read_stdin:
+            answers = None
+            with suppress(OSError):
+                answers = stack.enter_context(open(TERMINAL_DEVICE, errors="replace"))
+        if answers is None or not (answers.isatty() and sys.stderr.isatty()):
+            raise SettingsInvalid(
+                f"{nothing_done}: there is no terminal to ask for confirmation; add --yes to "
+                "proceed"
+            )
+        sys.stderr.write(f"{question} [y/N]: ")
+        sys.stderr.flush()
+        if answers.readline().strip().lower() not in ("y", "yes"):
+            raise CommandFailed(nothing_done)
 
 
 def json_line(document: object) -> bytes:

@@ -82,7 +82,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "delete": Command(
             "kvorum.cli.data.key_commands:delete",
-            "Delete a key, or some elements of a set or map.",
+            "Delete a key, several keys, or some elements of a set or map.",
         ),
         "add": Command(
             "kvorum.cli.data.key_commands:add",

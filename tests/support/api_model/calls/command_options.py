@@ -20,8 +20,8 @@ FAR_FUTURE = datetime(2100, 1, 1, tzinfo=UTC)
 def _runner(c, table):
     """Return a function that runs a command on a table, and returns its exit code and output."""
 
-    def run(*words):
-        return c.program.run_command(*words, "--table", table.name)[:2]
+    def run(*words, stdin=None):
+        return c.program.run_command(*words, "--table", table.name, stdin=stdin)[:2]
 
     return run
 
@@ -48,6 +48,15 @@ def use_key_commands(c):
     expect("delete", run("delete", *as_hex)[0], 0)
     for command in ("get", "touch", "delete"):
         expect(f"{command} of a deleted key", run(command, *record)[0], NOT_FOUND)
+    _delete_several_keys(table, run)
+
+
+def _delete_several_keys(table, run):
+    table.set_many(dict.fromkeys(["a", ("a", "s"), "ab", "b", ("b", "s"), "bc"], 1))
+    code, out = run("delete", "--prefix", "a", "--yes", "--json")
+    expect("delete --prefix", (code, json.loads(out).get("records")), (0, 3))
+    expect("delete --stdin", run("delete", "--stdin", "--yes", stdin=b"b\nab\n")[0], 0)
+    expect("the table after deletes of several keys", contents_of(table), {("bc", ""): 1})
 
 
 @undisturbed_step(("atomic",))
