@@ -267,7 +267,7 @@ def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None
     else:
         outcome.status = 300
         outcome.siblings = [sibling_document(sibling) for sibling in siblings]
-    if found.known:
+    if found.known or found.resolution == Resolution.ATOMIC:
         outcome.context = to_base64url(found.context).decode()
     if found.resolution == Resolution.ATOMIC:
         outcome.time = msgspec.UNSET  # The clock field holds a Raft log index, not a time.

@@ -270,7 +270,9 @@ def _answer_none(
     known: bool, fallback_read: bool, context: bytes, etag: bytes, readers: bytes
 ) -> HttpResponse:
     code, text = nothing_found(known, fallback_read)
-    seen = _context_line(context) if known else b""
+    # In an atomic table, even a key that was never written has a context. Without it, a write that
+    # passes on the context of this read would be unconditional.
+    seen = _context_line(context) if known or etag != NO_VALUE_ETAG else b""
     fields = b"%bETag: %b\r\n%b%b" % (error_headers(code), etag, seen, readers)
     return HttpResponse(404, fields, problem_body(code, text))
 
