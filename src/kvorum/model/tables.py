@@ -46,6 +46,8 @@ from kvorum.model.table_options import (
 
 DEFAULT_TABLE: Final = "default"
 DEFAULT_TABLE_ID: Final = b"default\0"
+# The nonexistent table id that the liveness probes of clients ask about. Nodes refuse it at once.
+NO_TABLE: Final = b"\xff" * 8
 # The tables in which consumers of change feeds store their positions (``client/changes.py``).
 CONSUMERS: Final = "kvorum.consumers"
 LEGACY_CONSUMERS: Final = "consumers"

@@ -280,12 +280,6 @@ class Exemption(Enum):
     RESENT_CONFLICTS = KnownFault(
         "after a network partition, some conflicting records cross between regions twice"
     )
-    # In the API model, ``UnknownTable`` during a fault, for a table or consumer with a reused name.
-    UNKNOWN_RECREATED_TABLE = KnownFault(
-        "a table that has replaced a dropped one is reported as unknown",
-        "limitations.md#performance",
-        "can raise `UnknownTable`",
-    )
 
     def __init__(self, reason: Limit | KnownFault) -> None:
         self.link = reason.link

@@ -6,9 +6,12 @@ from contextlib import AsyncExitStack
 import pytest
 
 import kvorum
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import TableSettings
+from kvorum.model.tables import NO_TABLE, TableSettings
 from kvorum.testing import Cluster
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.changes import WaitQuery
 
 
 @pytest.fixture
@@ -78,13 +81,22 @@ def test_concurrent_creations_succeed_only_with_the_settings_that_win(cluster, c
         assert sorted(cluster.client().table(name).keys()) == [b"%d" % n for n in winners]
 
 
+def create_unconfirmed(cluster, node, **options):
+    """Create the table "t" on a node that has not noticed yet that it is cut off."""
+    client = kvorum.connect(cluster.address(node), only_given=True)
+    client.tables()
+    cluster.partition("ab", "c", at_once=True)
+    with pytest.raises(kvorum.OutcomeUnknown):
+        client.create_table("t", **options)
+    return client
+
+
 def test_both_sides_of_a_network_partition_create_one_table_and_changes_survive(cluster):
-    cluster.partition("ab", "c")
-    first, second = cluster.client("a"), cluster.client("c")
+    second = create_unconfirmed(cluster, "c", resolution="counter", w=1, limits={"requests": 100})
+    first = cluster.client("a")
     first.create_table("t", resolution="counter", w=1, limits={"requests": 100})
     first.set_table("t", max_siblings=9, limits={"requests": 500})
     first.counters("t")["k"].add(1)
-    second.create_table("t", resolution="counter", w=1, r=3, limits={"requests": 100})
     second.counters("t")["k"].add(2)
     cluster.heal()
     (table,) = named(cluster)
@@ -93,11 +105,87 @@ def test_both_sides_of_a_network_partition_create_one_table_and_changes_survive(
 
 
 def test_earlier_creation_keeps_its_settings(cluster):
-    cluster.partition("ab", "c")
-    cluster.client("a").create_table("t")
-    cluster.client("c").create_table("t", ttl_seconds=1)
+    create_unconfirmed(cluster, "c")
+    cluster.client("a").create_table("t", ttl_seconds=1)
     cluster.heal()
     assert [table.ttl_seconds for table in named(cluster)] == [0]
+
+
+def test_creation_does_not_succeed_until_a_majority_of_the_voters_has_the_table(cluster):
+    client = create_unconfirmed(cluster, "c")
+    cluster.sleep(5)
+    with pytest.raises(kvorum.QuorumNotMet):
+        client.create_table("t")
+    cluster.heal()
+    client.create_table("t")
+
+
+@pytest.mark.parametrize("resolution", ["lww", "atomic"])
+def test_drop_cannot_delete_a_table_that_the_other_side_creates_later(resolution):
+    with Cluster(nodes=5) as cluster:
+        cluster.client().create_table("old")
+        cluster.partition("abc", "de")
+        larger, smaller = cluster.client("a"), cluster.client("d")
+        larger.create_table("t", resolution=resolution)
+        larger.drop_table("t")
+        with pytest.raises(kvorum.QuorumNotMet):
+            smaller.create_table("t", resolution=resolution)
+        with pytest.raises(kvorum.QuorumNotMet):
+            smaller.drop_table("old")
+        smaller.create_table("old")
+        cluster.heal()
+        smaller.create_table("t", resolution=resolution)
+        smaller.table("t").put("k", b"x")
+        assert larger.table("t").get("k").value == b"x"
+        assert len(named(cluster, "old")) == 1
+
+
+def follow(table):
+    with table.follow("mailer", timeout_seconds=0.5) as changes:
+        list(changes)
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client: client.table("t").get("k", r=1),
+        lambda client: client.table("t").put("k", b"x", w=1),
+        lambda client: list(client.table("t").keys()),
+        lambda client: client.set_table("t", max_siblings=9),
+        lambda client: follow(client.table("t")),
+    ],
+    ids=["get", "put", "keys", "set", "consumer"],
+)
+def test_node_that_is_cut_off_does_not_deny_a_table_that_exists(cluster, call, is_recreated):
+    admin, client = cluster.client("a"), kvorum.connect(cluster.address("c"), only_given=True)
+    if is_recreated:
+        admin.create_table("t")
+        client.table("t").get("k")
+        admin.drop_table("t")
+    cluster.partition("ab", "c")
+    admin.create_table("t")
+    with pytest.raises(kvorum.QuorumNotMet):
+        call(client)
+    cluster.heal()
+    call(client)
+
+
+def test_liveness_probe_of_a_client_is_refused_without_asking_the_voters(cluster):
+    client = kvorum.connect(cluster.address("c"), only_given=True)
+    cluster.partition("ab", "c")
+    with pytest.raises(kvorum.UnknownTable):
+        client.runtime.run(ControlRequest(WaitQuery(0, NO_TABLE, b"probe", b""), Message))
+
+
+def test_missing_table_is_reported_without_delay_while_one_node_is_frozen(cluster):
+    client = kvorum.connect(cluster.address("a"), only_given=True)
+    client.tables()
+    cluster.pause("b", at_once=True)
+    began = cluster.now
+    with pytest.raises(kvorum.UnknownTable):
+        client.table("missing").get("k")
+    assert cluster.now - began < 50_000
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])
@@ -121,12 +209,11 @@ def test_node_that_has_missed_a_drop_does_not_create_the_dropped_table(
 
 def test_creation_that_misses_a_table_of_an_earlier_release_does_not_hide_it(cluster):
     """That happens if nodes start on empty directories, and the application creates its tables."""
-    cluster.partition("ab", "c")
+    create_unconfirmed(cluster, "c", resolution="lww")
     old = TableSettings("t", b"\xfe" * 8, 2, 2, Resolution.LWW, version=(1 << 50, 1))
     for member in (1, 2):
         cluster._world.process(member).node.tables.learn([old])
     cluster.client("a").table("t").put("old", b"x")
-    cluster.client("c").create_table("t", resolution="lww")
     cluster.heal()
     assert list(cluster.client("c").table("t").keys()) == [b"old"]
 

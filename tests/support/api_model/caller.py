@@ -32,8 +32,6 @@ class LiveTable(TableModel):
         self.creation = None
         self.ids = set()
         # Set when a drop begins. The results of calls on the table then mean nothing.
-        # Whether the table, or one of its consumers, has replaced a dropped one.
-        self.has_reused_a_name = False
         self.is_dropped = False
         # Set while no new step may begin on the table.
         self.is_reserved = False

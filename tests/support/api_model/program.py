@@ -171,7 +171,6 @@ class Program(ABC):
     def replace_table(self, table):
         """Let the next step on a dropped table create a new one."""
         self._add_table(table.plan)
-        self.tables[table.name].has_reused_a_name = True
 
     # Steps.
 
@@ -240,14 +239,7 @@ class Program(ABC):
             return self.excuse(Exemption.CONCURRENT_DROP)
         if self.is_healthy_since(began):
             return False
-        if not isinstance(error, kvorum.UnknownTable):
-            return self.excuse(Exemption.FAILED_REQUEST.when(isinstance(error, UNAVAILABLE)))
-        # A fault can keep the news of a table from some nodes and clients.
-        is_new = table.creation is None or table.creation.visible_at > began
-        return self.excuse(
-            Exemption.FAILED_REQUEST.when(is_new)
-            or Exemption.UNKNOWN_RECREATED_TABLE.when(table.has_reused_a_name)
-        )
+        return self.excuse(Exemption.FAILED_REQUEST.when(isinstance(error, UNAVAILABLE)))
 
     def finish(self):
         """Read everything on the healthy cluster, and let all consumers catch up."""

@@ -55,6 +55,9 @@ class FakeComponents:
     def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister]) -> None:
         self.learned += [*tables, *users]
 
+    def on_version(self, member: int, version: int) -> None:
+        """Do nothing, because no test creates a table."""
+
     def on_synced_with(self, member: int) -> None:
         """Do nothing, because no test waits for this notification."""
 

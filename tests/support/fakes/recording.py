@@ -12,6 +12,7 @@ from itertools import count as count_from
 from itertools import islice
 from random import Random
 from typing import Any, NamedTuple, TypeAlias, TypeVar
+from unittest.mock import patch
 
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.client.results import Found, Stored
@@ -30,6 +31,7 @@ from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.record_summary import update_summary
+from kvorum.protocol.tables import table_voters
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain, sync_now
@@ -518,8 +520,13 @@ class OneNode:
 
         The node responds only after peers have acknowledged it.
         """
-        self.question(TableCreate(1, name, **settings))
+        self.question_as_only_voter(TableCreate(1, name, **settings))
         return self.node.registry.by_name(name).id
+
+    def question_as_only_voter(self, message: Message) -> None:
+        """Send a request as if this node were the only voter, so that it need not ask others."""
+        with patch.object(table_voters, "voters_of", lambda topology: (self.node.me,)):
+            self.question(message)
 
     def key(self, partition_key: bytes = b"alice", table: bytes = DEFAULT_TABLE_ID) -> bytes:
         return engine_key(self.ring.hash_key, table, partition_key, b"")

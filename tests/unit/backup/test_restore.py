@@ -7,7 +7,7 @@ import pytest
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restore
-from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
+from kvorum.errors import BadRequest, CommandFailed, QuorumNotMet, SettingsInvalid
 from kvorum.testing import Cluster
 from kvorum.triggers import DeadLetters, run_trigger
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -53,11 +53,12 @@ def test_late_request_does_not_create_the_temporary_table_again(backup):
         assert Restore(client, backup).run_table("default", "copy").records == 1
 
 
-def test_attempts_on_both_sides_of_a_network_partition_use_the_same_table(backup):
+def test_attempts_on_both_sides_of_a_network_partition_leave_one_table(backup):
     with Cluster() as cluster:
         cluster.partition("a")
-        for node in "ab":
-            Restore(cluster.client(node), backup)._create(backup.manifest.tables[0], "copy")
+        with pytest.raises(QuorumNotMet):
+            Restore(cluster.client("a"), backup)._create(backup.manifest.tables[0], "copy")
+        Restore(cluster.client("b"), backup)._create(backup.manifest.tables[0], "copy")
         cluster.heal()
         client = cluster.client()
         assert Restore(client, backup).run_table("default", "copy").records == 1

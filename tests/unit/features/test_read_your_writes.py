@@ -225,7 +225,8 @@ def test_invalid_query_or_context_is_rejected_immediately() -> None:
         (query(of_bob, r=4, key=b"bob"), BAD_REQUEST),
         (query(of_bob, table=b"no table"), UNKNOWN_TABLE),
     ):
-        refused = harness.answer_to(request, ControlRefused)
+        harness.question_as_only_voter(request)
+        refused = harness.client.message(ControlRefused)
         assert refused.code == code, refused.text
     refused = harness.answer_to(query(of_bob), ControlRefused)
     assert "'alice' of table default" in refused.text

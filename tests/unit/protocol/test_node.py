@@ -259,6 +259,7 @@ def test_table_change_counts_as_a_pending_request_until_its_response() -> None:
     assert not harness.node.has_pending_requests
     harness.question(TableCreate(1, "carts", durability="none"))
     assert harness.node.has_pending_requests
+    harness.confirm_tables(2)
     harness.advance(QUERY_TIMEOUT.us)
     assert isinstance(harness.client.message(), TableAnswer)
     assert not harness.node.has_pending_requests

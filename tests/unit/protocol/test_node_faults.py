@@ -4,8 +4,6 @@ import pytest
 
 from kvorum.client.results import Stored
 from kvorum.errors import OVERLOADED
-from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.wire.messages import TableAnswer, TableCreate
 from tests.support.fakes.recording import OneNode
 
 HOUR = 3_600_000_000
@@ -55,13 +53,12 @@ def with_lww_table() -> tuple[OneNode, bytes]:
     harness = OneNode()
     for member in (2, 3):
         harness.node.clocks.on_response(member, harness.env.now, harness.env.wall)
-    harness.question(TableCreate(1, "newest", resolution="lww", durability="none", w=1))
+    table_id = harness.create("newest", resolution="lww", durability="none", w=1)
     harness.sync()
     harness.advance(2 * SECOND)
     harness.sync()
-    response = harness.client.message(TableAnswer)
-    assert response.tables[0].name != DEFAULT_TABLE
-    return harness, response.tables[0].id
+    harness.client.take()
+    return harness, table_id
 
 
 @pytest.mark.parametrize("step", [HOUR, -HOUR])

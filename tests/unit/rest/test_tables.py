@@ -124,13 +124,25 @@ def test_json_body_may_use_other_unicode_encodings_but_must_be_well_formed(clien
 
 
 def test_table_change_response_lists_unreached_nodes() -> None:
-    one = OneNode(durable=False)
+    one = OneNode(durable=False).connect(2)
     http = HttpNode(one)
     client = http.client()
     client.send(b"PUT /tables/t HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    one.confirm_tables(2)
     one.advance(1_100_000)
     (reply,) = client.take_now()
-    assert reply.json()["unreached"] == ["b", "c"]
+    assert reply.json()["unreached"] == ["c"]
+
+
+@pytest.mark.parametrize("is_connected", [False, True], ids=["refused", "unconfirmed"])
+def test_creation_without_a_majority_of_the_voters_is_a_temporary_error(is_connected) -> None:
+    one = OneNode(durable=False).connect(2) if is_connected else OneNode(durable=False)
+    client = HttpNode(one).client()
+    client.send(b"PUT /tables/t HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    for _ in range(6):
+        one.advance(1_000_000)
+    (reply,) = client.take_now()
+    assert code_of(reply) == ("outcome_unknown" if is_connected else "quorum_not_met")
 
 
 def test_index_and_openapi_document_are_served(client: Client) -> None:

@@ -23,6 +23,7 @@ from kvorum.durations import SILENCE_LIMIT
 from kvorum.model.cluster.lost_regions import is_active
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
+from kvorum.model.tables import NO_TABLE
 from kvorum.wire.capabilities import is_supported_node
 from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
@@ -45,7 +46,6 @@ STALL_THRESHOLD_US: Final = 50_000
 # the total postponement.
 STALL_EXTENSION_MAX_US: Final = 2_000_000
 NEVER: Final = 1 << 62
-NO_TABLE: Final = b"\xff" * 8  # The nonexistent table id that liveness probes ask about.
 PERMANENT_REJECTIONS: Final = ("tls", "login")  # The ``Reject`` codes that a retry cannot fix.
 
 

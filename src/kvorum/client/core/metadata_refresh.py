@@ -19,7 +19,7 @@ from kvorum.client.ops.control_requests import (
     make_topology_request,
 )
 from kvorum.client.ops.requests import Put, Request
-from kvorum.errors import UnknownTable
+from kvorum.errors import QuorumNotMet, UnknownTable
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
@@ -118,6 +118,22 @@ class TableNames:
     def forget_waiting(self) -> None:
         """Abandon all table id lookups. Waiting requests start new lookups when they are resent."""
         self._waiting = {}
+
+    def doubt_id(self, request: Request[Any], text: str) -> QuorumNotMet | None:
+        """React to a final "unknown table" refusal. Return a temporary error to use instead.
+
+        If the refusal concerns an id that this client has looked up, the name may have a table all
+        the same. Only the next lookup can tell.
+        """
+        # Text as a code: only the refusal's text says what is unknown.
+        if not (request.table and request.table_id and request.table_id.hex() in text):
+            return None
+        if request.table != DEFAULT_TABLE:
+            self.ids.pop(request.table, None)
+        return QuorumNotMet(
+            f"the nodes disagree about the table {request.table!r}, because some have not heard "
+            "that it was created or dropped; retry"
+        )
 
     def may_retry_unknown_table(self, request: Request[Any]) -> bool:
         """Return whether to retry a request that was refused because its table is unknown.

@@ -735,6 +735,8 @@ class ClientSession(PendingRequests):
         """
         request.own_failures().refusal = error = error_of(refused.code, refused.text)
         if refused.code == UNKNOWN_TABLE and not request.is_write:
+            if doubt := self.tables.doubt_id(request, refused.text):
+                request.own_failures().refusal = error = doubt
             if request.table_retried:
                 self.fail_request(request, error)
             request.table_retried = True
@@ -792,6 +794,8 @@ class ClientSession(PendingRequests):
             if self.tables.may_retry_unknown_table(request):
                 self.dispatch(request)
                 return
+            if doubt := self.tables.doubt_id(request, text):
+                code, failures.refusal, error = QUORUM_NOT_MET, doubt, doubt
         if code == OUT_OF_ORDER and isinstance(request, Put) and not request.is_pinned:
             failures.out_of_order += 1
             self._park(request, State.BLOCKED, self.io.now + RECHECK_US)

@@ -74,8 +74,35 @@ class Catalog:
             consumer = consumer._replace(incarnation=consumer.incarnation + 1)
         return consumer
 
+    def find(
+        self,
+        client: ClientChannel,
+        request: int,
+        table_id: bytes,
+        name: str,
+        handle: Callable[[ConsumerId], None],
+    ) -> None:
+        """Pass the result of ``current`` to ``handle``, once the voters have confirmed it.
+
+        This node may have missed the drop of a consumer, and its successor. Raises ``Refused``.
+        """
+        asked = self.current(table_id, name)
+
+        def on_confirmed() -> None:
+            self._tables.live(table_id)
+            if self.current(table_id, name) == asked:
+                handle(asked)
+            else:
+                self.find(client, request, table_id, name, handle)
+
+        self._tables.ask_voters(client, request, [], self._table_ids(asked), on_confirmed)
+
     def create(
-        self, client: ClientChannel, consumer: ConsumerId, respond: Callable[[], Message]
+        self,
+        client: ClientChannel,
+        request: int,
+        consumer: ConsumerId,
+        respond: Callable[[], Message],
     ) -> None:
         """Create a consumer's tables on all members, and then respond. Raises ``Refused``."""
         shared = self._shared
@@ -104,23 +131,33 @@ class Catalog:
             resolution=Resolution.ATOMIC,
             durability=Durability.QUORUM,
         )
-        self._change(client, [receipts, lease], respond)
+        self._change(client, request, [receipts, lease], respond)
 
     def drop(
-        self, client: ClientChannel, consumer: ConsumerId, respond: Callable[[], Message]
+        self,
+        client: ClientChannel,
+        request: int,
+        consumer: ConsumerId,
+        respond: Callable[[], Message],
     ) -> None:
         """Drop a consumer's tables on all members, and then respond. Raises ``Refused``."""
         self._tables.check_writable()
         tables = map(self._registry.by_name, (consumer.receipts_table, consumer.lease_table))
-        self._change(client, [_dropped(table) for table in tables if table is not None], respond)
+        self._change(
+            client, request, [_dropped(table) for table in tables if table is not None], respond
+        )
 
     def _change(
-        self, client: ClientChannel, tables: list[TableSettings], respond: Callable[[], Message]
+        self,
+        client: ClientChannel,
+        request: int,
+        tables: list[TableSettings],
+        respond: Callable[[], Message],
     ) -> None:
         for table in tables:
             self._tables.adopt(table)
         response = respond()
-        self._tables.replicate(client, tables, (), lambda unreached: response)
+        self._tables.replicate_to_majority(client, request, tables, (), lambda unreached: response)
 
     def drop_if_orphaned(self, consumer: ConsumerId) -> None:
         """Drop a consumer's internal tables if one of them or the followed table has been dropped.

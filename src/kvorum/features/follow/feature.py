@@ -149,13 +149,14 @@ class Consumers(Feature):
             begin_request(client)
             tables.when_known(partial(self._open_late, client, request))
             return
-        consumer = self._named(request.table_id, request.name)
+        self._find(client, request, partial(self._open, client, request))
+
+    def _open(self, client: ClientChannel, request: ConsumerOpen, consumer: ConsumerId) -> None:
+        respond = partial(self._describe, request.request, [consumer])
         if self.catalog.receipts_of(consumer) is not None:
-            client.send(encode(self._describe(request.request, [consumer])))
+            client.send(encode(respond()))
         elif request.create:
-            self.catalog.create(
-                client, consumer, partial(self._describe, request.request, [consumer])
-            )
+            self.catalog.create(client, request.request, consumer, respond)
         else:
             client.send(encode(self._describe(request.request, [])))
 
@@ -175,19 +176,26 @@ class Consumers(Feature):
     def _on_drop(self, client: ClientChannel, request: ConsumerDrop) -> None:
         if not self._core.tables.are_known:
             raise Overloaded(CONSUMERS_UNKNOWN)
-        consumer = self._named(request.table_id, request.name)
+        self._find(client, request, partial(self._drop, client, request))
+
+    def _drop(self, client: ClientChannel, request: ConsumerDrop, consumer: ConsumerId) -> None:
         if self.catalog.receipts_of(consumer) is None:
             client.send(encode(self._describe(request.request, [])))
         else:
             response = self._describe(request.request, [consumer])
-            self.catalog.drop(client, consumer, lambda: response)
+            self.catalog.drop(client, request.request, consumer, lambda: response)
 
-    def _named(self, table_id: bytes, name: str) -> ConsumerId:
-        if consumer_of(self._core.tables.live(table_id).name) is not None:
+    def _find(
+        self,
+        client: ClientChannel,
+        request: ConsumerOpen | ConsumerDrop,
+        handle: Callable[[ConsumerId], None],
+    ) -> None:
+        if consumer_of(self._core.tables.live(request.table_id).name) is not None:
             raise BadRequest("the internal tables of a consumer cannot be followed")
-        if problem := consumer_name_error(name):
+        if problem := consumer_name_error(request.name):
             raise problem
-        return self.catalog.current(table_id, name)
+        self.catalog.find(client, request.request, request.table_id, request.name, handle)
 
     def _describe(self, request: int, consumers: list[ConsumerId]) -> ConsumerAnswer:
         core = self._core

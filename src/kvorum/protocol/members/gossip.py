@@ -120,6 +120,7 @@ class Gossip:
     def _learn_versions(self, member: int, news: GossipPayload) -> None:
         """Merge tables and users, and record the member's topology epoch."""
         self._core.tables.learn(news.tables, news.users)
+        self._core.tables.on_version(member, news.tables_version)
         self._core.topology_sync.epochs[member] = news.topology_epoch
 
     def _correct(self, sender: int, status: MemberStatus) -> None:

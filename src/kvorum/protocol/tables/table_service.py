@@ -6,17 +6,21 @@ immediately, and gossip delivers it later to members that were unavailable. The 
 response once the change is on this node's disk and every connected member has confirmed it, or
 after one second. The response lists the members that have not confirmed.
 
-**One name is one table.** Creation needs no quorum, so several nodes can create a name at once, or
-on both sides of a network partition. They all derive the same id from the name, the resolution and
-the number of such tables that were dropped before, and the earliest settings win. A member that
-confirms a creation also reports what it knows under that name. The client is then answered as if
-the winning table had already existed, so it gets an error if it asked for other settings.
+A creation or a drop needs a majority of the voters (``table_voters.py``). So does the response that
+a table does not exist, unless this node knows that it was dropped.
+
+**One name is one table.** Several nodes can create a name at once. They all derive the same id from
+the name, the resolution and the number of such tables that were dropped before, and the earliest
+settings win. A member that confirms a creation also reports what it knows under that name. The
+client is then answered as if the winning table had already existed, so it gets an error if it asked
+for other settings.
 
 The resolution is part of the id, because one table cannot hold the records of two resolutions. The
 table that loses is dropped if it is still empty. Otherwise it is hidden (``hidden_tables.py``).
 """
 
 from collections.abc import Callable, Container, Iterator, Sequence
+from enum import Enum, auto
 from functools import partial
 from itertools import count
 from typing import Final
@@ -24,8 +28,16 @@ from typing import Final
 import msgspec
 
 from kvorum.config import RECORD_BYTES
-from kvorum.durations import QUERY_TIMEOUT
-from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, UnknownTable
+from kvorum.durations import PEER_WAIT, QUERY_TIMEOUT
+from kvorum.errors import (
+    QUORUM_NOT_MET,
+    UNKNOWN_TABLE,
+    BadRequest,
+    Overloaded,
+    QuorumNotMet,
+    Refused,
+    UnknownTable,
+)
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
@@ -35,6 +47,7 @@ from kvorum.model.table_options import FIXED_AT_CREATION, FIXED_FOR_ATOMIC
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
+    NO_TABLE,
     TableSettings,
     creation_version,
     difference,
@@ -57,6 +70,7 @@ from kvorum.protocol.clock_monitor import ClockLease
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
 from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.internal_errors import contain, failure_frame
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import Scanner
@@ -65,7 +79,9 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.drop_cleanup import DropCleanup
 from kvorum.protocol.tables.long_names import LongNames
 from kvorum.protocol.tables.record_counts import RecordCounter
+from kvorum.protocol.tables.table_voters import TableVoters
 from kvorum.storage.store import Store
+from kvorum.wire.client_frames import unknown_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
     Message,
@@ -97,6 +113,14 @@ _decode = msgspec.msgpack.Decoder(TableSettings).decode
 _decode_register = msgspec.msgpack.Decoder(AclRegister).decode
 
 
+class _Needs(Enum):
+    """The members for whose confirmations a change waits."""
+
+    REACHABLE = auto()  # All that are reachable, for a limited time.
+    REACHABLE_AND_VOTERS = auto()  # The same, but longer if a majority of the voters is missing.
+    VOTERS = auto()  # Only a majority of the voters, because nothing is changed.
+
+
 class _PendingChange:
     """A change to tables or users whose client is still waiting for the response."""
 
@@ -105,12 +129,15 @@ class _PendingChange:
         update: TablesUpdate,
         on_finished: Callable[[list[int]], None],
         waiting: dict[int, None],
+        needs: _Needs,
     ) -> None:
         self.update = update  # The message that is sent to the other members.
         # Responds to the client, given the members that did not confirm the change in time.
         self.on_finished = on_finished
         self.waiting = waiting  # The members that have not confirmed yet.
-        self.on_disk = False  # Whether the change is on this node's disk.
+        self.confirmed: set[int] = set()
+        self.needs = needs
+        self.on_disk = needs is _Needs.VOTERS  # Whether the change is on this node's disk.
 
 
 class Tables:
@@ -153,6 +180,7 @@ class Tables:
         self.dropped = DropCleanup(shared, records, hints, background)
         self.counting = RecordCounter(shared, records)
         self.long_names = LongNames(shared)
+        self.voters = TableVoters(shared)
         for _, encoded in _read_space(store, SPACE_TABLES):
             self._merge(_decode(encoded))
         for key, _ in _read_space(store, SPACE_SWEPT):
@@ -202,11 +230,24 @@ class Tables:
         return self._registry.version ^ self.users.version
 
     def live(self, table_id: bytes) -> TableSettings:
-        """Return a table's settings. Raises ``UnknownTable`` for a missing or dropped table."""
+        """Return a table's settings, or raise the error that ``refusal_for`` describes."""
         settings = self._registry.live(table_id)
         if settings is None:
-            raise UnknownTable(no_table(table_id))
+            code, text = self.refusal_for(table_id)
+            raise UnknownTable(text) if code == UNKNOWN_TABLE else QuorumNotMet(text)
         return settings
+
+    def refusal_for(self, table_id: bytes) -> tuple[int, str]:
+        """Return the error code and text for a request with an id that no live table has here.
+
+        A client reacts to ``UNKNOWN_TABLE`` by looking up the table's name again.
+        """
+        if not self._is_unheard_of(table_id) or self.voters.are_reachable:
+            return UNKNOWN_TABLE, no_table(table_id)
+        return QUORUM_NOT_MET, str(self.voters.refusal(_cannot_tell(table_id.hex())))
+
+    def _is_unheard_of(self, table_id: bytes) -> bool:
+        return table_id != NO_TABLE and self._registry.by_id(table_id) is None
 
     def everything(self) -> tuple[list[TableSettings], list[AclRegister]]:
         """Return all tables and users, including dropped tables and removed users."""
@@ -227,10 +268,13 @@ class Tables:
 
     def adopt(self, settings: TableSettings) -> bool:
         """Merge settings. If they are new, store and broadcast them, and return True."""
+        is_new = self._registry.by_id(settings.id) is None
         if not self._merge(settings):
             return False
         merged = self._registry.by_id(settings.id)
         assert merged is not None
+        if is_new:
+            self.voters.on_new_table(merged.id)
         self._shared.store.put(SPACE_TABLES + merged.id, encode_settings(merged))
         self._shared.broadcasts.enqueue(merged.id, merged)
         self._lease.renew()
@@ -247,6 +291,11 @@ class Tables:
             if member in change.waiting:
                 self._send_change(member, change)
 
+    def on_version(self, member: int, version: int) -> None:
+        """Note the ``version`` of a member's tables."""
+        if self.voters.has_unconfirmed and version == self.version:
+            self.voters.on_equal_tables(member)
+
     def send_all(self, member: int) -> None:
         """Send a member the settings of all tables, and all users."""
         self._shared.env.send(member, TablesUpdate(0, *self.everything()))
@@ -261,6 +310,10 @@ class Tables:
     def _rivals(self, update: TablesUpdate) -> list[TableSettings]:
         """Return the settings known here that compete with those in a merged update."""
         registry = self._registry
+        if update.wanted is not None:
+            names, ids = update.wanted
+            found = [*map(registry.by_name, names), *map(registry.by_id, ids)]
+            return [known for known in found if known is not None]
         return [
             known
             for sent in update.tables
@@ -303,6 +356,9 @@ class Tables:
         if isinstance(result, TablesUpdated):
             self.learn(result.rivals)
             change.waiting.pop(member, None)
+            change.confirmed.add(member)
+            for table in (*change.update.tables, *result.rivals):
+                self.voters.on_known_by(member, table.id)
             self.finish_if_ready(change)
 
     # Client requests.
@@ -320,10 +376,6 @@ class Tables:
     def on_query(self, client: ClientChannel, query: TableQuery) -> None:
         """Respond with the table that has the requested name."""
         settings = self._registry.by_name(query.name)
-        if settings is None and not self.are_known:
-            # This node may have been down when the table was created, or lost it in a power loss.
-            self._postpone(client, query.request, partial(self.on_query, client, query))
-            return
         if settings is None:
             raise UnknownTable(f"{_no_table_named(query.name)}; create it first")
         tables = list(self._registry.conflicts(query.name)) or [settings]
@@ -383,12 +435,18 @@ class Tables:
             for limit in self._new_limits(settings.id, create.limits)
         ]
         began_at = self._shared.env.wall
+        retry = partial(self.on_create, client, create)
         current = self._registry.by_name(create.name)
         if current is not None:
-            if is_created_near(current, began_at, 2 * QUERY_TIMEOUT.us):
+            outcome = f"the creation of table {create.name} cannot be completed"
+            is_confirmed = self.voters.is_confirmed(current.id)
+            if not is_confirmed or is_created_near(current, began_at, 2 * QUERY_TIMEOUT.us):
                 # The creation may be unfinished, and may still lose to one on another node.
                 on_finished = partial(self._conclude_creation, client, create, settings, began_at)
-                self._spread(client, [current], (), on_finished)
+                if is_confirmed:
+                    self._spread(client, [current], (), on_finished)
+                elif self._has_voters(client, create.request, outcome, retry):
+                    self._spread_to_majority(client, create.request, [current], (), on_finished)
             else:
                 self._check_equal(current, settings, create)
                 client.send(encode(self.described(client, create.request, [current])))
@@ -406,14 +464,18 @@ class Tables:
                 "reachable"
             )
         if not self.are_known:
-            self._postpone(client, create.request, partial(self.on_create, client, create))
+            self._postpone(client, create.request, retry)
             return
         self._check_members_know(settings, create.options)
         self._check_change(settings)
+        if not self._has_voters(
+            client, create.request, f"table {create.name} was not created", retry
+        ):
+            return
         self.adopt(settings)
         self.learn([], limits)
         on_finished = partial(self._on_created, client, create, settings, began_at)
-        self._spread(client, [settings], limits, on_finished)
+        self._spread_to_majority(client, create.request, [settings], limits, on_finished)
 
     def _requested_table(self, create: TableCreate) -> TableSettings:
         """Return the settings that a request would give to a new table. Raises ``BadRequest``."""
@@ -584,6 +646,92 @@ class Tables:
             handle()
         except Refused as error:
             client.refuse(request, error)
+        except Exception as error:
+            text = contain(self._shared, "a request that had waited for tables", error)
+            client.send(failure_frame(request, text, may_have_written=True))
+
+    def _has_voters(
+        self, client: ClientChannel, request: int, outcome: str, retry: Callable[[], None]
+    ) -> bool:
+        """Return whether a request that needs a majority of the voters can go ahead now.
+
+        If not, ``retry`` is called after a short wait, or the request is refused with ``outcome``.
+        """
+
+        def after_wait() -> None:
+            if not self.voters.are_reachable:
+                raise self.voters.refusal(outcome)
+            retry()
+
+        if not self.are_known:
+            # This node may have been down when a table was created, or lost it in a power loss.
+            self._postpone(client, request, retry)
+            return False
+        if self.voters.are_reachable:
+            return True
+        begin_request(client)
+        resume = partial(self._resume, client, request, after_wait)
+        self._shared.timers.at(self._shared.env.now + PEER_WAIT.us, resume)
+        return False
+
+    def ask_voters(
+        self,
+        client: ClientChannel,
+        request: int,
+        names: list[str],
+        ids: list[bytes],
+        handle: Callable[[], None],
+    ) -> None:
+        """Learn what a majority of the voters knows of some tables, and then handle a request.
+
+        ``handle`` may raise ``Refused``, and so may this method.
+        """
+        outcome = _cannot_tell(names[0] if names else ids[0].hex())
+        retry = partial(self.ask_voters, client, request, names, ids, handle)
+        if not self._has_voters(client, request, outcome, retry):
+            return
+        if self.voters.are_majority(()):
+            handle()
+            return
+
+        def on_finished(silent: list[int]) -> None:
+            if self.voters.are_majority(change.confirmed):
+                self._resume(client, request, handle)
+            else:
+                end_request(client)
+                client.refuse(request, self.voters.refusal(outcome, silent))
+
+        update = TablesUpdate(0, [], wanted=(names, ids))
+        waiting = dict.fromkeys(self.voters.others)
+        change = _PendingChange(update, on_finished, waiting, _Needs.VOTERS)
+        self._begin(client, change)
+
+    def deny(
+        self,
+        client: ClientChannel,
+        message: Message,
+        error: UnknownTable,
+        retry: Callable[[], None],
+    ) -> None:
+        """Refuse a request whose table is unknown here, unless a voter knows the table.
+
+        Raises ``Refused``.
+        """
+        registry, request = self._registry, getattr(message, "request", 0)
+        table_id: bytes = getattr(message, "table_id", b"")
+
+        def deny_id() -> None:
+            if registry.live(table_id) is None:
+                raise error
+            # The request cannot simply be repeated, because its access rights were not checked.
+            raise QuorumNotMet(f"this node has only now heard of the table {table_id.hex()}; retry")
+
+        if isinstance(message, TableQuery | TableSet | OptionsRestore | TableDrop):
+            self.ask_voters(client, request, [message.name], [table_id] if table_id else [], retry)
+        elif table_id and self._is_unheard_of(table_id):
+            self.ask_voters(client, request, [], [table_id], deny_id)
+        else:
+            raise error
 
     def on_set(self, client: ClientChannel, update: TableSet) -> None:
         """Change the settings of a table."""
@@ -669,7 +817,15 @@ class Tables:
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
-        self._change(client, drop.request, *self._dropped(current))
+        settings, limits = self._dropped(current)
+        self._check_change(settings)
+        retry = partial(self.on_drop, client, drop)
+        if not self._has_voters(client, drop.request, f"table {drop.name} was not dropped", retry):
+            return
+        self.adopt(settings)
+        self.learn([], limits)
+        respond = partial(self.described, client, drop.request, [settings])
+        self.replicate_to_majority(client, drop.request, [settings], limits, respond)
 
     def _dropped(self, current: TableSettings) -> tuple[TableSettings, list[AclRegister]]:
         """Return the settings and rate limits that drop a table."""
@@ -776,6 +932,21 @@ class Tables:
             client, tables, users, lambda unreached: client.answer(encode(respond(unreached)))
         )
 
+    def replicate_to_majority(
+        self,
+        client: ClientChannel,
+        request: int,
+        tables: list[TableSettings],
+        users: Sequence[AclRegister],
+        respond: Callable[[list[int]], Message],
+    ) -> None:
+        """Like ``replicate``, for a creation or a drop."""
+
+        def on_finished(unreached: list[int]) -> None:
+            client.answer(encode(respond(unreached)))
+
+        self._spread_to_majority(client, request, tables, users, on_finished)
+
     def _spread(
         self,
         client: ClientChannel,
@@ -784,15 +955,59 @@ class Tables:
         on_finished: Callable[[list[int]], None],
     ) -> None:
         """Send settings to all members. ``on_finished`` must end the client's request."""
+        update, waiting = TablesUpdate(0, tables, list(users)), dict.fromkeys(self._shared.peer_ids)
+        self._begin(client, _PendingChange(update, on_finished, waiting, _Needs.REACHABLE))
+
+    def _spread_to_majority(
+        self,
+        client: ClientChannel,
+        request: int,
+        tables: list[TableSettings],
+        users: Sequence[AclRegister],
+        on_confirmed: Callable[[list[int]], None],
+    ) -> None:
+        """Like ``_spread``, but the outcome is unknown unless most voters confirm the settings."""
+
+        def on_finished(unreached: list[int]) -> None:
+            if self.voters.are_majority(change.confirmed):
+                on_confirmed(unreached)
+                return
+            text = (
+                "the change has not reached a majority of the voters, because these did not "
+                f"respond: {self.voters.names(unreached)}. It can still take effect; repeat it "
+                "when they are reachable"
+            )
+            client.answer(unknown_frame(request, text, QUORUM_NOT_MET))
+
+        update, waiting = TablesUpdate(0, tables, list(users)), dict.fromkeys(self._shared.peer_ids)
+        change = _PendingChange(update, on_finished, waiting, _Needs.REACHABLE_AND_VOTERS)
+        self._begin(client, change)
+
+    def _begin(self, client: ClientChannel, change: _PendingChange) -> None:
         shared = self._shared
-        update = TablesUpdate(0, tables, list(users))
-        change = _PendingChange(update, on_finished, dict.fromkeys(shared.peer_ids))
-        for member in change.waiting:
-            self._send_change(member, change)
         self._changes[change] = None
         begin_request(client)
-        shared.timers.at(shared.env.now + QUERY_TIMEOUT.us, partial(self.finish, change))
-        shared.when_durable.then(partial(self._on_durable, change))
+        self._send_round(change, shared.env.now + shared.config.request_timeout_ms * 1000)
+        if not change.on_disk:
+            shared.when_durable.then(partial(self._on_durable, change))
+
+    def _send_round(self, change: _PendingChange, deadline: int) -> None:
+        for member in change.waiting:
+            self._send_change(member, change)
+        end = self._shared.env.now + QUERY_TIMEOUT.us
+        self._shared.timers.at(end, partial(self._on_round_end, change, deadline))
+
+    def _on_round_end(self, change: _PendingChange, deadline: int) -> None:
+        """Finish a change, unless it needs voters that are only slow, as after a pause."""
+        voters = self.voters
+        lacks_voters = change.needs is not _Needs.REACHABLE and not voters.are_majority(
+            change.confirmed
+        )
+        has_time = self._shared.env.now + QUERY_TIMEOUT.us < deadline
+        if change in self._changes and lacks_voters and has_time and voters.are_reachable:
+            self._send_round(change, deadline)
+        else:
+            self.finish(change)
 
     def _on_durable(self, change: _PendingChange) -> None:
         change.on_disk = True
@@ -804,8 +1019,9 @@ class Tables:
             self.finish_if_ready(change)
 
     def finish_if_ready(self, change: _PendingChange) -> None:
-        """Finish a change if it is on disk and all reachable members have confirmed it."""
-        if change.on_disk and not any(map(self._is_reachable, change.waiting)):
+        """Finish a change if it is on disk and has all confirmations that it can wait for."""
+        has_enough = change.needs is _Needs.VOTERS and self.voters.are_majority(change.confirmed)
+        if has_enough or (change.on_disk and not any(map(self._is_reachable, change.waiting))):
             self.finish(change)
 
     def _is_reachable(self, member: int) -> bool:
@@ -859,6 +1075,10 @@ def _name_error(name: str) -> BadRequest | None:
 
 def _no_table_named(name: str) -> str:
     return f"there is no table {name!r}"
+
+
+def _cannot_tell(table: str) -> str:
+    return f"this node cannot tell whether the table {table} exists"
 
 
 def no_table(table_id: bytes) -> str:

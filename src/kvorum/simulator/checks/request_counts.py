@@ -80,7 +80,9 @@ class RequestCounts:
         for frame in frames:
             number, outcome = _parse_response(frame[LENGTH_BYTES:])
             series = waiting.pop(number, None)
-            if series is not None and outcome:
+            if series is None or _is_table_in_doubt(frame, series):
+                continue
+            if outcome:
                 self._traffic[port.process].responses[series, outcome] += 1
 
     def check(self) -> None:
@@ -102,6 +104,12 @@ class RequestCounts:
                             f"on {table.name}, but clients sent {traffic.requests[series]} "
                             f"requests and saw {seen}"
                         )
+
+
+def _is_table_in_doubt(frame: bytes, series: Series) -> bool:
+    """Return whether a node refused because it has not heard of the table, and so cannot count."""
+    # Text as a code: the refusal has the code of any missing quorum, but names the table's id.
+    return frame[LENGTH_BYTES] == REFUSED and series[0].hex().encode() in frame
 
 
 def _parse_request(payload: bytes) -> tuple[int, Series] | None:

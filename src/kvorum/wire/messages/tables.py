@@ -38,6 +38,8 @@ class TablesUpdate(Message, tag=12):
     # The last backups that the sender knows of. This field is filled in on a new connection, if any
     # backup has been made.
     backup: BackupReport | None = None
+    # Table names and ids. The response should include the tables that the receiver knows by them.
+    wanted: tuple[list[str], list[bytes]] | None = None
 
 
 class TablesUpdated(Message, tag=13):
@@ -51,7 +53,7 @@ class TablesUpdated(Message, tag=13):
     sizes: list[tuple[bytes, int, int]] | None = None
     is_estimate: bool = False  # The sizes are estimates.
     # What the sender knows instead of the settings in the update: other states of those tables, and
-    # other tables with their names.
+    # other tables with their names. Also the tables that the update wanted.
     rivals: list[TableSettings] = []
 
 

@@ -255,7 +255,6 @@ def drop_consumers(c):
     )
     run(c, Copy(name, None))
     drop()
-    c.table.has_reused_a_name = True
     call, copy = Call(c.now - EXPIRY_DELAY_US), Copy(name, None)
     run(c, copy)
     c.end(call, None)

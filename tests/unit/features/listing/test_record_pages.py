@@ -186,7 +186,8 @@ def test_invalid_queries_are_refused() -> None:
         (query(SPACE_HINTS), BAD_REQUEST),
         (RecordPageQuery(5, DEFAULT_TABLE_ID, b"", FIRST, b"\xff", True, 0), BAD_REQUEST),
     ):
-        assert harness.answer_to(request, ControlRefused).code == code
+        harness.question_as_only_voter(request)
+        assert harness.client.message(ControlRefused).code == code
     harness.node.on_control(2, PageCheckQuery(7, DEFAULT_TABLE_ID, FIRST, b"\xff", 1, []))
     assert harness.env.sent[-1] == (2, PageCheckResponse(7, None))
 

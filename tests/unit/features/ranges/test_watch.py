@@ -92,5 +92,5 @@ def test_shutdown_rejects_open_and_new_watches() -> None:
 
 def test_watch_on_unknown_table_is_rejected() -> None:
     harness = OneNode()
-    harness.question(WaitQuery(5, b"no table", b"alice", b"", None, 60_000))
+    harness.question_as_only_voter(WaitQuery(5, b"no table", b"alice", b"", None, 60_000))
     assert rejection_code(harness) == UNKNOWN_TABLE

@@ -243,7 +243,7 @@ def test_records_with_colliding_key_hashes_are_not_merged() -> None:
 def test_bulk_transfer_skips_records_of_dropped_tables() -> None:
     harness = OneNode()
     table = harness.create("carts")
-    harness.question(TableDrop(2, "carts"))
+    harness.question_as_only_voter(TableDrop(2, "carts"))
     harness.node.replica.begin()
     rows = [(harness.key(table=table), as_stored_record(OLD))]
     assert (

@@ -63,7 +63,7 @@ def create_table(harness: OneNode, name: str = "carts", **choices: Any) -> Table
 
 def test_newly_started_node_syncs_tables_before_it_creates_one() -> None:
     """Otherwise it would create a second table of that name, hiding the records of one of them."""
-    other = OneNode(2)
+    other = OneNode(2).connect(3)
     other.question(TableCreate(1, "carts"))
     settings = other.node.registry.by_name("carts")
     harness = OneNode(1, adopts=False)
@@ -100,13 +100,23 @@ def test_new_table_gets_default_settings_and_reaches_all_members() -> None:
 
 def test_members_that_do_not_confirm_a_change_are_reported_after_one_second() -> None:
     harness = OneNode().connect(2)
-    harness.question(TableCreate(1, "carts"))
+    harness.question(TableSet(1, "default", max_siblings=7))
     harness.sync()
     assert harness.client.take() == []
     harness.advance(SECOND)
     assert pending_response(harness).unreached == [2, 3]
     harness.confirm_tables(2)
     assert harness.client.take() == [], "a late confirmation is ignored"
+
+
+def test_creation_waits_longer_for_a_majority_of_the_voters() -> None:
+    harness = OneNode().connect(2)
+    harness.question(TableCreate(1, "carts"))
+    harness.sync()
+    harness.advance(SECOND)
+    assert harness.client.take() == []
+    harness.confirm_tables(2)
+    assert pending_response(harness).unreached == [3]
 
 
 def test_member_that_syncs_all_tables_is_not_reported_as_missing_a_change() -> None:
@@ -273,7 +283,7 @@ def test_cleanup_of_a_dropped_table_removes_its_hints() -> None:
         )
         copy = encode_stored_record(NO_LOCAL_DOT, b"a name", record)
         assert harness.node.hints.keep_hint(key, owners[0], 1, 0, copy) == OK
-    harness.question(TableDrop(2, "carts"))
+    harness.question_as_only_voter(TableDrop(2, "carts"))
     harness.advance(2 * SECOND)
     assert harness.node.tables.dropped.ids == {}
     assert not harness.node.hints.holds(keys[table][0])
