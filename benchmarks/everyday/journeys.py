@@ -27,6 +27,7 @@ from benchmarks.everyday.servers import (
     key,
 )
 from benchmarks.everyday.session import HOST, Session
+from benchmarks.harness.stalls import showing_stalls
 
 IDLE_SECONDS: Final = 20
 REQUESTS: Final = 100
@@ -330,7 +331,8 @@ def main(records: str, *names: str) -> None:
         prepared = journey(session)
         for name in names:
             session.figures = {}
-            STEPS[name].run(prepared)
+            with showing_stalls(session.folder):
+                STEPS[name].run(prepared)
             print(json.dumps([name, session.figures]), flush=True)
 
 

@@ -17,6 +17,7 @@ from string import ascii_lowercase
 from typing import Final, NamedTuple
 
 from benchmarks.harness.c_programs import program
+from benchmarks.harness.stalls import showing_stalls
 from kvorum.cli.node.child_processes import free_ports
 from kvorum.model.cluster.topology import (
     DEFAULT_N,
@@ -201,7 +202,8 @@ def kvorum_cluster(
             log_tails = "".join(log.read_text()[-2000:] for log in logs)
             raise ClusterFailed(f"{error}\n{log_tails}") from None
         pids = [process.pid for process in processes]
-        yield Cluster(ports, pids, http_ports if api else ())
+        with showing_stalls(folder):
+            yield Cluster(ports, pids, http_ports if api else ())
     finally:
         for process in processes:
             process.send_signal(signal.SIGTERM)

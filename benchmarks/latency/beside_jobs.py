@@ -26,6 +26,7 @@ from benchmarks.everyday.servers import NAMES, SMALL_FLUSH_BYTES
 from benchmarks.everyday.session import HOST, Session, StepFailed
 from benchmarks.harness.options import BASELINE, Build, Records, Results, Rounds, require_some
 from benchmarks.harness.results import RESULTS, append, show
+from benchmarks.harness.stalls import showing_stalls
 from benchmarks.latency.clients import FAILED, VALUE
 from benchmarks.latency.tail_latency import client_program
 from scripts import compiled
@@ -193,7 +194,9 @@ def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
             for build in list(clusters)[:: 1 if number % 2 else -1]:
                 console.log(f"round {number} of {plan.rounds}: {build}")
                 for has_client in (True, False) if set(MOVES) & set(plan.jobs) else (True,):
-                    for job, figures in _run_jobs(clusters[build], plan, has_client):
+                    with showing_stalls(clusters[build].session.folder):
+                        results = list(_run_jobs(clusters[build], plan, has_client))
+                    for job, figures in results:
                         for column, value in figures.items():
                             samples[job, build][column].append(value)
     return [

@@ -26,7 +26,7 @@ from kvorum.server.disk.flush_threads import FlushThreads
 from kvorum.server.disk.read_threads import ReadThreads
 from kvorum.server.environment import ServerEnvironment
 from kvorum.server.net.connection import Listener
-from kvorum.server.stalls import CPU_READ_INTERVAL_US, STALL_US, StallReporter
+from kvorum.server.stalls import CPU_READ_INTERVAL_US, PAUSE_US, STALL_US, StallReporter
 from kvorum.wire.put_deadlines import CLOCK_AGE_MAX_US
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ class NodeDriver:
         # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
         self.lags = OperationCounts().durations
         self._stalls = StallReporter(node)
+        self._ended_at = node.env.now  # When the last iteration ended.
         self._cpu_read_due = 0  # A value of ``Environment.busy_us``.
         # A timer fires in every probe interval, so a longer time between iterations is a stall.
         self._gap_max_us = node.config.probe_interval_ms * 1000 + STALL_US
@@ -124,6 +125,7 @@ class NodeDriver:
             self._flush()
         ended_at = monotonic_ns() // 1000
         env.busy_us += ended_at - began_at
+        self._ended_at = ended_at
         if ended_at - began_at > STALL_US:
             input_us = handled_at - began_at - timers_us
             phases = {"input": input_us, "timers": timers_us, "output": ended_at - handled_at}
@@ -193,6 +195,9 @@ class NodeDriver:
             timers.pop()[1].cancel()
         self.begin()
         self.lags[bucket_of(max(self.env.now - deadline, 0))] += 1
+        pause_us = self.env.now - max(deadline, self._ended_at)
+        if pause_us > PAUSE_US:
+            self._stalls.report_pause(pause_us)
 
     def on_storage_change(self) -> None:
         """Handle the completion or failure of a sync or a flush."""

@@ -7,6 +7,8 @@ from typing import Any, Final
 from kvorum.protocol.node import Node
 
 STALL_US: Final = 50_000
+# A busy host often delays a timer a little, so a pause between iterations must be longer.
+PAUSE_US: Final = 100_000
 REPORT_INTERVAL_US: Final = 1_000_000  # A node that keeps stalling logs only this often.
 # Reading the CPU time is a system call, so it is read only after the node has been busy this long.
 CPU_READ_INTERVAL_US: Final = 5_000
@@ -35,6 +37,13 @@ class StallReporter:
     def read_cpu(self) -> None:
         """Note the CPU time before an iteration."""
         self._cpu_us = thread_time_ns() // 1000
+
+    def report_pause(self, pause_us: int) -> None:
+        """Log that the process did not run between two iterations, although a timer was due."""
+        env = self._node.env
+        if env.now - self._reported_at >= REPORT_INTERVAL_US:
+            self._reported_at = env.now
+            env.report("stalled", ms=pause_us // 1000, cpu_ms=0, cause="paused")
 
     def report(self, phases: dict[str, int], largest_input: str) -> None:
         """Log the current iteration. ``phases`` has the duration of each of its phases."""

@@ -296,6 +296,7 @@ class Link:
         "_was_overdue",
         "awaiting_sync_ack",
         "batch_bytes_max",
+        "down_since",
         "fastest_us",
         "finds_us_slow_until",
         "has_newer_topology",
@@ -344,6 +345,8 @@ class Link:
         # Until this time, the peer considers this node slow.
         self.finds_us_slow_until = 0
         self.state = DISCONNECTED
+        # When the peer last became unresponsive or its connection closed, or 0.
+        self.down_since = 0
         # Whether responses were overdue when the last connection closed.
         self._was_overdue = False
         self.opened_at = 0
@@ -769,6 +772,7 @@ class Link:
                 and elapsed >= UNRESPONSIVE_AFTER.us
                 and self._is_quiet_for(UNRESPONSIVE_AFTER.us, now)
             ):
+                self.down_since = now
                 self._mark_unresponsive()
             is_under_way = batch.size >= LARGE_BATCH_BYTES and self._transfer.is_advancing(now)
             if elapsed >= timeout and not batch.abandoned and not is_under_way:
@@ -776,6 +780,15 @@ class Link:
                 self.state = min(self.state, OVERDUE)
                 for handler in batch.handlers:
                     handler.on_overdue(self.peer)
+
+    def discount_pause(self, pause_us: int, now: int) -> None:
+        """Keep a pause of this node from counting as the peer's silence.
+
+        The node could not have read a response meanwhile, and the peer may share its host.
+        """
+        for batch in self.in_flight:
+            batch.sent_at = min(batch.sent_at + pause_us, now)
+        self.waiters = deque([(min(at + pause_us, now), handler) for at, handler in self.waiters])
 
     def _check_waiters(self, now: int) -> None:
         """Notify the waiting handlers if the peer is back or their wait has timed out."""

@@ -885,7 +885,9 @@ class AtomicRequests(TableKind):
                 if request.started_at > limit:
                     if (
                         request.started_at <= unreachable_limit
-                        and self.groups.primary_region.missing_majority(leader.log.partition)
+                        and self.groups.primary_region.missing_majority(
+                            leader.log.partition, PEER_WAIT.us
+                        )
                     ):
                         # Step down, so that the requests that were waiting for a commit wait for a
                         # new leader.
@@ -927,7 +929,7 @@ class AtomicRequests(TableKind):
             for request in self._waiting.pop(partition):
                 self.route(request)
             return
-        missing = self.groups.primary_region.missing_majority(partition)
+        missing = self.groups.primary_region.missing_majority(partition, PEER_WAIT.us)
         cutoff = self.env.now - PEER_WAIT.us if missing else limit
         while waiting and waiting[0].started_at <= cutoff:
             request = waiting.pop(0)

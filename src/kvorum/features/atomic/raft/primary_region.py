@@ -192,11 +192,19 @@ class PrimaryRegion:
                 notices += 1
         return 2 * notices > len(owners)
 
-    def missing_majority(self, partition: int) -> list[str] | None:
-        """Return the names of the unreachable owners, or None if a majority is reachable."""
+    def missing_majority(self, partition: int, for_us: int = 0) -> list[str] | None:
+        """Return the names of the unreachable owners, or None if a majority is reachable.
+
+        An owner counts as unreachable only once it has been so for ``for_us``.
+        """
         owners, links = self._ring.owners(partition), self._env.links
+        since = self._env.now - for_us
         missing = [
-            member for member in owners if member != self._me and links[member].state < OVERDUE
+            member
+            for member in owners
+            if member != self._me
+            and links[member].state < OVERDUE
+            and links[member].down_since <= since
         ]
         if 2 * len(missing) < len(owners):
             return None
