@@ -34,7 +34,7 @@ def effects(records: list[bytes], unready: set[int], in_runs: bool, at_once: boo
     reader = ReplicaReader(
         node, node.records, node.partitions, node.generations, node.background, {}
     )
-    batch = RepairBatch(node, node.generations, 2, in_runs)
+    batch = RepairBatch(node, node.generations, {}, 2, in_runs)
     if at_once:
         cost = reader.add_sorted(batch, rows)
     else:

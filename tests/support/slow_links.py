@@ -2,14 +2,11 @@
 
 from random import Random
 
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND
 from kvorum.simulator.runtime.bottleneck import Bottleneck
 from kvorum.testing import Cluster
 
 CARRIED_PER_NEEDED_MAX = 1.2
-# The bound under ``Exemption.REPEATED_CATCH_UP``. One of three large values may cross twice.
-CARRIED_PER_NEEDED_IN_CATCH_UP_MAX = 1.45
 CLIENTS = range(FIRST_CLIENT, FIRST_CLIENT + 4)
 
 
@@ -29,9 +26,7 @@ class SlowLink:
         world.network.route_through(self.up, behind, others)
         world.network.route_through(self.down, others, behind)
 
-    def check(
-        self, values: dict[str, bytes], slack_seconds: float = 1, is_catch_up: bool = False
-    ) -> None:
+    def check(self, values: dict[str, bytes], slack_seconds: float = 1) -> None:
         """Check that the values have crossed the link once, at nearly its full speed."""
         needed = sum(map(len, values.values()))
         seconds = (self._cluster.now - self._began) / SECOND
@@ -39,12 +34,7 @@ class SlowLink:
             self._cluster.sleep(0.1)
         factor = max(self.up.carried_bytes, self.down.carried_bytes) / needed
         if factor > CARRIED_PER_NEEDED_MAX:
-            is_known = is_catch_up and factor <= CARRIED_PER_NEEDED_IN_CATCH_UP_MAX
-            if not self._cluster._world.exemptions.use(Exemption.REPEATED_CATCH_UP.when(is_known)):
-                raise WastedBandwidth(
-                    f"the link carried {factor:.2f} times the data in {seconds} s"
-                )
-            needed = int(needed * factor)  # The repeated records take time too.
+            raise WastedBandwidth(f"the link carried {factor:.2f} times the data in {seconds} s")
         assert factor >= 1, "the data has bypassed the link"
         assert seconds < 1.3 * needed * 8 / (self._mbit * 1e6) + slack_seconds
 

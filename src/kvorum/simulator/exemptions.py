@@ -270,12 +270,6 @@ class Exemption(Enum):
         "concepts.md#machines-and-zones",
         "could otherwise put even more replicas on one machine",
     )
-    # A slow link that carries up to ``CARRIED_PER_NEEDED_IN_CATCH_UP_MAX`` times the missed data.
-    REPEATED_CATCH_UP = KnownFault(
-        "two Merkle diffs request the same records",
-        "operate/availability.md#slow-links",
-        "A catch-up can send some records twice",
-    )
     # Up to a quarter more records than two regions need, if both have written the same keys.
     RESENT_CONFLICTS = KnownFault(
         "after a network partition, some conflicting records cross between regions twice"

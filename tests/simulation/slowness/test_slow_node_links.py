@@ -31,7 +31,7 @@ def test_restarted_node_receives_its_missed_writes_once(resolution, mbit, count,
         table.set_many(values)
         link = SlowLink(cluster, mbit, "c")
         cluster.start("c")
-        link.check(values, is_catch_up=True)
+        link.check(values)
         assert "peer_mute" not in cluster.trace
 
 
@@ -61,7 +61,7 @@ def test_writes_cross_between_regions_once(is_cut, mbit, count, size):
         link = SlowLink(cluster, mbit, "def")
         table.set_many(values)
         cluster.heal()
-        link.check(values, is_catch_up=is_cut)
+        link.check(values)
 
 
 def test_write_to_another_region_is_not_repeated_if_its_first_packets_are_delayed():

@@ -51,6 +51,8 @@ class _Claim:
     expires_at: int
     # Whether the peer's data is known to arrive slowly.
     is_arriving: bool
+    # Whether data has arrived for this claim, so that a notice to the region has named it.
+    is_announced: bool = False
 
 
 class BulkTransfers:
@@ -77,12 +79,16 @@ class BulkTransfers:
         now = self._env.now
         expires_at = now + (DIFF_CLAIM.us if is_bulk else SHORT_CLAIM.us)
         is_slow = self._env.progress[member].incoming_batches.is_advancing(now)
+        if self._ring.is_remote(member) and self.inflow.is_link_slow:
+            self.inflow.announce_briefly(start, end)
         if is_slow:
             expires_at += SHORT_CLAIM.us  # The query itself has to pass the link's queue.
         self._claims[member, initiator] = _Claim(start, end, now, expires_at, is_slow)
 
     def release(self, member: int, initiator: Initiator) -> None:
         claim, now = self._claims.pop((member, initiator), None), self._env.now
+        if claim is not None and claim.is_announced and self._ring.is_remote(member):
+            self.inflow.announce_briefly(claim.start, claim.end)
         if claim is not None and claim.is_arriving and now < claim.expires_at:
             # Pause briefly, to see whether other data of the member was hidden behind the claim.
             self._note_unclaimed(member, now + min((now - claim.began_at) // 16, SHORT_CLAIM.us))
@@ -95,16 +101,21 @@ class BulkTransfers:
         """Record that a slow transfer of a member's batches has advanced."""
         now, transfer = self._env.now, self._env.progress[member].incoming_batches
         transfer.record(bytes_per_second, now)
-        until, is_claimed = now + transfer.pause_us, False
+        until, is_new = now + transfer.pause_us, False
+        ranges = []
         for initiator in Initiator:
             claim = self._claims.get((member, initiator))
             if claim is not None and now < min(
                 claim.expires_at + TRANSFER_PAUSE.us, claim.began_at + TRANSFER_US_MAX
             ):
                 claim.expires_at = max(claim.expires_at, until)
-                claim.is_arriving = is_claimed = True
-        if not is_claimed:
+                is_new |= not claim.is_announced
+                claim.is_arriving = claim.is_announced = True
+                ranges.append((claim.start, claim.end))
+        if not ranges:
             self._note_unclaimed(member, until)
+        if self._ring.is_remote(member):
+            self.inflow.announce(ranges, is_new)
 
     def must_wait(self, member: int, start: bytes, end: bytes, leaves: Iterable[int]) -> bool:
         """Return whether keys that a diff with ``member`` wants to compare may be on their way.
@@ -113,15 +124,17 @@ class BulkTransfers:
         """
         now = self._env.now
         is_remote = self._ring.is_remote(member)
-        for (sender, _), claim in self._claims.items():
+        for (sender, initiator), claim in self._claims.items():
             if not is_remote and self._ring.is_remote(sender):
                 continue  # Repairs within a region are cheap, and make remote ones unnecessary.
-            # Two nodes that query each other at the same moment must not wait for each other.
-            is_in_force = now < claim.expires_at and (sender != member or claim.is_arriving)
+            # Two nodes that query each other at the same moment must not wait for each other. The
+            # sender then notices the repetition (``repair_batch.py``).
+            is_own_query = sender == member and initiator is Initiator.THIS_NODE
+            is_in_force = now < claim.expires_at and (claim.is_arriving or not is_own_query)
             if is_in_force and claim.start < end and start < claim.end:
                 return True
         is_arriving = now < self._unclaimed_until[is_remote] or (
-            is_remote and self.inflow.is_expected(leaves)
+            is_remote and (self.inflow.is_fetched(start, end) or self.inflow.is_expected(leaves))
         )
         return is_arriving and self._may_yield(now)
 

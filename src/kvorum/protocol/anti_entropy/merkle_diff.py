@@ -46,7 +46,7 @@ from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers, Initiator
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
-from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
+from kvorum.protocol.anti_entropy.repair_batch import Deliveries, RepairBatch
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
     FULL_SHARE,
@@ -146,6 +146,7 @@ class ReplicaReader:
         self.env = shared.env
         self._scanner = BoundedScanner(shared.store)
         self.transfers = BulkTransfers(shared)
+        self._deliveries: Deliveries = {}
         self.trees: MerkleTrees = records.trees
         self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)
         self.missed = MissedWrites(shared, records, sync_peers, self.block_shift)
@@ -248,6 +249,9 @@ class ReplicaReader:
             begin, end, joined = begin if joined else first, last, joined + 1
         if joined:
             yield begin, end
+
+    def new_batch(self, peer: int, in_runs: bool) -> RepairBatch:
+        return RepairBatch(self.shared, self.generations, self._deliveries, peer, in_runs)
 
     def add_to_batch(self, batch: RepairBatch, key: bytes, stored: bytes | None) -> int:
         """Add a local record to a repair batch, unless it must not be sent. Return the cost."""
@@ -793,7 +797,7 @@ class MerkleDiff:
         reader = self._reader
         wanted = sorted(filter(is_record_key, response.wanted[:most]))
         theirs = dict(zip(response.wanted, unpack_hashes(response.hashes), strict=False))
-        batch = RepairBatch(reader.shared, reader.generations, self.member, in_runs)
+        batch = reader.new_batch(self.member, in_runs)
         while wanted:
             cost = sent = 0
             while sent < len(wanted) and (not sent or cost < self._allowance):

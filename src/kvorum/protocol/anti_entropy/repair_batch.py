@@ -2,6 +2,9 @@
 
 A peer that lacks many records receives them in bulk, as **runs**. A run packs many records of one
 partition into a single batch entry, so that the peer can store them without looking up each key.
+
+Both nodes of a pair can run a diff at once, and both diffs can find the same record missing. A
+record that is sent by itself, as a large one is, is not sent again while it is on its way.
 """
 
 from collections.abc import Callable
@@ -20,14 +23,24 @@ from kvorum.wire.record_runs import pack_run
 RUN_BYTES: Final = 32 << 10
 
 
+# The single records that are on their way, by peer and key.
+Deliveries = dict[tuple[int, bytes], "_RecordDelivery"]
+
+
 class RepairBatch:
     """The records that anti-entropy sends to one peer for one query."""
 
     def __init__(
-        self, shared: SharedState, generations: ReapGenerations, peer: int, in_runs: bool = False
+        self,
+        shared: SharedState,
+        generations: ReapGenerations,
+        deliveries: Deliveries,
+        peer: int,
+        in_runs: bool = False,
     ) -> None:
         self.shared = shared
         self.generations = generations
+        self.deliveries = deliveries
         self.peer = peer
         self.in_runs = in_runs
         self._done: Callable[[], None] | None = None
@@ -62,10 +75,21 @@ class RepairBatch:
                 self._run_bytes += size
                 if self._run_bytes >= RUN_BYTES:
                     self._send_run()
-            elif not _RecordDelivery(self, key).send(stored, generation):
-                self.finish(False)
+            else:
+                self._send_single(key, stored, generation)
         self.size += sum(sizes)
         return sizes
+
+    def _send_single(self, key: bytes, stored: bytes, generation: int) -> None:
+        delivery = self.deliveries.get((self.peer, key))
+        if delivery is not None and delivery.copy == stored:
+            delivery.batches.append(self)
+            return
+        delivery = _RecordDelivery(self, key)
+        if delivery.send(stored, generation):
+            self.deliveries[self.peer, key] = delivery
+        else:
+            self.finish(False)
 
     def _send_run(self) -> None:
         rows, self._run = self._run, []
@@ -97,19 +121,23 @@ class RepairBatch:
 
 
 class _RecordDelivery(RecordSender):
-    """Sends one record of a repair batch."""
+    """Sends one record, for all repair batches that contain it."""
 
-    __slots__ = ("_batch",)
+    __slots__ = ("batches",)
 
     def __init__(self, batch: RepairBatch, key: bytes) -> None:
         shared = batch.shared
         epoch = shared.ring.epoch_for(batch.peer, shared.ring.partition_of_engine_key(key))
         super().__init__(shared, batch.generations, batch.peer, key, epoch)
-        self._batch = batch
+        self.batches = [batch]
 
     @override
     def on_end(self, status: int) -> None:
-        self._batch.finish(status == OK)
+        deliveries = self.batches[0].deliveries
+        if deliveries.get((self.peer, self.key)) is self:
+            del deliveries[self.peer, self.key]
+        for batch in self.batches:
+            batch.finish(status == OK)
 
 
 class _RunDelivery(ReplyHandler):

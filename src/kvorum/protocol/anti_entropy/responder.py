@@ -207,7 +207,7 @@ class AntiEntropyResponder:
         """Compare the records of some keys, send those that the peer lacks, and then respond."""
         reader = self.reader
         theirs = dict(zip(query.keys, unpack_hashes(query.hashes), strict=False))
-        batch = RepairBatch(reader.shared, reader.generations, member, in_runs=True)
+        batch = reader.new_batch(member, in_runs=True)
         differing: dict[bytes, int] = {}  # This node's hash, where both nodes have a record.
         lacking: list[bytes] = []
 
@@ -296,9 +296,7 @@ class AntiEntropyResponder:
         # The hashes of this node's records for the keys in ``wanted``, omitting keys for which this
         # node has no record.
         hashes: list[int] = []
-        batch = RepairBatch(
-            reader.shared, reader.generations, member, in_runs=query.bulk_records_max > 0
-        )
+        batch = reader.new_batch(member, in_runs=query.bulk_records_max > 0)
         end = query.start  # The key up to which both replicas have been compared.
         cost = 0
         while True:

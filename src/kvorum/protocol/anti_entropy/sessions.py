@@ -37,7 +37,13 @@ from functools import partial
 from typing import Final
 
 from kvorum.backoff import Backoff, doubled_pause_us
-from kvorum.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY, INFLOW_NOTICE_INTERVAL, VERIFY_DELAY
+from kvorum.durations import (
+    DIFF_TIMEOUT,
+    EARLY_ROUND_DELAY,
+    INFLOW_NOTICE_INTERVAL,
+    TRANSFER_PAUSE,
+    VERIFY_DELAY,
+)
 from kvorum.model.merkle import spans_of
 from kvorum.overrides import override
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US
@@ -221,6 +227,7 @@ class AntiEntropy(Task):
         self._ready: deque[MerkleDiff] = deque()  # The diffs that are ready to run their next step.
         self._responder = AntiEntropyResponder(self._reader, self._on_refilling)
         self.sessions: dict[int, AntiEntropySession] = {}
+        self._transfers.inflow.peers = self.sessions
         self.lag = ReplicationLag(shared, partitions, catch_up, hints, self)
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
@@ -415,8 +422,6 @@ class AntiEntropy(Task):
     def on_arriving(self, member: int, bytes_per_second: int) -> None:
         """Called while a slow transfer of a member's batches to this node advances."""
         self._transfers.on_arriving(member, bytes_per_second)
-        if self._shared.ring.is_remote(member):
-            self._transfers.inflow.announce(self.sessions)
 
     def on_due(self, session: AntiEntropySession) -> None:
         """Start an anti-entropy round, unless a Merkle diff is still running.
@@ -475,10 +480,14 @@ class AntiEntropy(Task):
             case AntiEntropyDigest():
                 self._on_digest(session, message)
             case RegionInflow():
-                self._transfers.inflow.on_notice(member)
-                # Fetch the records soon. If no further notice comes, all have arrived by then.
+                self._transfers.inflow.on_notice(member, message)
+                # Fetch the records soon. If no further notice comes, all have arrived by then, or
+                # at the latest shortly before this notice expires.
                 start_round = partial(session.timer.start_within, 0)
-                self.timers.at(self.env.now + INFLOW_NOTICE_INTERVAL.us, start_round)
+                interval_us = INFLOW_NOTICE_INTERVAL.us
+                delays = (interval_us, TRANSFER_PAUSE.us - interval_us)
+                for delay_us in delays if message.is_arriving else (0,):
+                    self.timers.at(self.env.now + delay_us, start_round)
             case CompleteReplicas():
                 session.peer_completeness = message
             case (

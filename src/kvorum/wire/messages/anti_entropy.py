@@ -158,6 +158,10 @@ class SubrangesResponse(AntiEntropyMessage, tag=58):
 class RegionInflow(AntiEntropyMessage, tag=421):
     """Tells a node of the same region that records from another region are slowly arriving."""
 
+    # The ranges of engine keys that the sender has asked for, each from its start to its end.
+    ranges: list[tuple[bytes, bytes]] = []
+    is_arriving: bool = True  # False if the sender has only just asked, or has received them.
+
 
 AnyAntiEntropyMessage = (
     AntiEntropyDigest

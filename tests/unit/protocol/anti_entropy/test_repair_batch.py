@@ -9,7 +9,7 @@ from kvorum.model.records.stored_record import encode_stored_record
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
-from kvorum.wire.batch_client import NOT_ASSIGNED, RECORD, STALE_GENERATION
+from kvorum.wire.batch_client import NOT_ASSIGNED, OK, RECORD, STALE_GENERATION
 from tests.support.fakes.recording import Answer, OneNode, generation_of
 from tests.support.records import dot, value
 
@@ -31,7 +31,7 @@ class BatchScenario:
                 key, None, encode_stored_record(dot(1, 1), name, self.record)
             )
         self.done = 0
-        self.batch = RepairBatch(self.harness.node, self.harness.node.generations, 2)
+        self.batch = RepairBatch(self.harness.node, self.harness.node.generations, {}, 2)
 
     def on_done(self) -> None:
         self.done += 1
@@ -65,6 +65,16 @@ def test_record_is_not_resent_if_replica_is_stale_or_response_is_malformed(paylo
     scenario.harness.answers(2, (STALE_GENERATION, payload))
     assert scenario.harness.asked(2) == []
     assert scenario.result == (0, 1, 1)
+
+
+def test_record_on_its_way_is_not_sent_again_and_completes_both_batches() -> None:
+    scenario = BatchScenario().add().sealed()
+    first, node = scenario.batch, scenario.harness.node
+    scenario.batch = RepairBatch(node, node.generations, first.deliveries, 2)
+    scenario.add().sealed()
+    assert scenario.done == 0
+    scenario.harness.answers(2, (OK, b""))
+    assert (first.sent, scenario.result, first.deliveries) == (1, (1, 0, 2), {})
 
 
 # Records that are sent in bulk, as runs.
