@@ -20,9 +20,9 @@ READERS = {
     "hung_us": ("protocol/inspection/status.py",),
     "rollbacks.awaited": ("protocol/inspection/status.py",),
     "is_in_place": ("server/",),  # It opens the files accordingly.
-    # For speed, these two test a condition directly.
+    # For speed, the replica enforces this polled condition directly.
     "sits_out": ("protocol/requests/replica_handler.py",),
-    "is_copy": ("features/atomic/raft/groups.py",),
+    "is_copy": (),
     # The fields of a status. ``admin/abilities.py`` reads them for older nodes.
     "non_voting": ("admin/abilities.py",),
     "uses_reserve": ("admin/abilities.py",),

@@ -43,8 +43,8 @@ COMPILED: Final = {
     "model/cluster": "ring",
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
     " record stored_record version_vector",
-    "protocol": "clock_monitor core disk_space durability_queue environment feature node outcomes"
-    " peer_features prefetch_plans prefetch_queues request_handlers shared_state timers",
+    "protocol": "actions clock_monitor core disk_space durability_queue environment feature node"
+    " outcomes peer_features prefetch_plans prefetch_queues request_handlers shared_state timers",
     "protocol/connections": "fair_queue held_acks inbound outbound peer_connector session",
     "protocol/health": "conditions detection",
     "protocol/replicas": "dead_ranges due_index merge_remote reap_generations record_sender"

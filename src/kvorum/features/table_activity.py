@@ -17,10 +17,10 @@ from typing import Any, Final
 from kvorum.durations import LONG_POLL, QUIET_PERIOD
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
+from kvorum.protocol.actions import READ, SYNC, WRITE
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
-from kvorum.protocol.health.conditions import READ, SYNC, WRITE
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.request_handlers import RequestHandler, readers

@@ -15,7 +15,7 @@ from kvorum.admin.status import available_members, readable_members
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.protocol.health import conditions
+from kvorum.protocol import actions
 from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.replicas.partition_state import ReplicaState, ReplicaUse
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
@@ -85,12 +85,15 @@ class Lab:
         if node.fencing.by is not None:
             return  # A fenced node admits no request and no peer.
         partitions, groups = node.partitions, node.feature(AtomicTables).groups
+        derived = partitions.forbidden[partition]
+        node.conditions.changed(partition)
+        assert partitions.forbidden[partition] == derived, "a change of a condition was missed"
         for action, is_allowed in {
-            conditions.READ: partitions.serves(partition),
-            conditions.READ_QUORUM: partitions.standing(partition) is Standing.COMPLETE,
-            conditions.HAND_OVER: partitions.serves(partition, ReplicaUse.COPY),
-            conditions.REPORT: groups.may_report_to(node.me) and groups.is_reliable(partition),
-            conditions.VOTE: node.store.writable
+            actions.READ: partitions.serves(partition),
+            actions.READ_QUORUM: partitions.standing(partition) is Standing.COMPLETE,
+            actions.HAND_OVER: partitions.serves(partition, ReplicaUse.COPY),
+            actions.REPORT: groups.may_report_to(node.me) and groups.is_reliable(partition),
+            actions.VOTE: node.store.writable
             and groups.primary_region.accepts_entries(partition)
             and groups.is_loaded(partition)
             and groups.open_to_follow(partition) is not None,

@@ -23,6 +23,7 @@ from kvorum.model.request_settings import RequestSettings
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.health.conditions import Conditions
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.merge_remote import Merger
@@ -160,8 +161,9 @@ class OneReplica:
         core.version_writer = self.minter = self.minting(core, records, catch_up, core.clocks)
         core.merger = self.merger = Merger(core, records, generations, self.minter)
         core.hints = Hints(core, records, self.minter, lambda: None)
+        conditions = Conditions(partitions.forbidden, partitions.bitmap, str)
         self.replica = ReplicaHandler(
-            core, records, partitions, generations, self.merger, core.hints
+            core, records, partitions, generations, self.merger, core.hints, conditions
         )
         core.replica = self.replica
 

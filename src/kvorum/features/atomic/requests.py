@@ -98,10 +98,10 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
+from kvorum.protocol.actions import APPEND, LEAD
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind
-from kvorum.protocol.health.conditions import APPEND
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
@@ -360,8 +360,10 @@ class AtomicRequests(TableKind):
         partition, groups = request.partition, self.groups
         leader = groups.leaders.get(partition)
         if leader is not None:
-            self._serve(request, leader)
-            return
+            if not groups.conditions.forbidden[partition] & LEAD:
+                self._serve(request, leader)
+                return
+            groups.step_down(leader.log)
         flags = frame_flags(request.payload)
         if groups.primary_region.owns(partition):
             log = groups.open(partition)

@@ -38,7 +38,7 @@ from kvorum.model.cluster.regions import entries_of, holders, view_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
-from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, ReplicaRole
+from kvorum.protocol.replicas.partition_state import ReplicaRole, ReplicaState
 from kvorum.thresholds import FORGET_AFTER_S
 from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 
@@ -233,7 +233,7 @@ class Forgetting:
                 continue
             # After a crash, an owner waits for all draining nodes, including the dead ones.
             lacks_writes = partition.role == ReplicaRole.OWNER and {*partition.awaited} - together
-            if lacks_writes or partition.state not in WRITABLE_STATES:
+            if lacks_writes or partition.state != ReplicaState.SERVING:
                 yield "is still catching up"
             if not core.hints.loaded or core.hints.keys_of(partition.number):
                 yield "still has hinted writes to deliver"

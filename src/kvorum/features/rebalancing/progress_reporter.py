@@ -24,7 +24,7 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import Task, take_steps
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partition, ReplicaRole
+from kvorum.protocol.replicas.partition_state import Partition, ReplicaRole, ReplicaState
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.timers import Timer
@@ -186,7 +186,7 @@ class ProgressReporter(Task):
         """
         core = self._core
         partition = core.partitions.get(number)
-        if partition.state not in WRITABLE_STATES:
+        if partition.state != ReplicaState.SERVING:
             return None
         lacking = list(dict.fromkeys(partition.unsynced_owners + partition.awaited))
         if core.me in core.ring.next_owners(number):

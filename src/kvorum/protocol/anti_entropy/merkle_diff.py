@@ -44,6 +44,7 @@ from typing import Final, TypeAlias, TypeVar
 from kvorum.durations import DIFF_QUERY_WORK, RECHECK_DELAY
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
+from kvorum.protocol.actions import HAND_OVER
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers, Initiator
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.anti_entropy.repair_batch import Deliveries, RepairBatch
@@ -309,7 +310,8 @@ class ReplicaReader:
         if batch.peer in self.shared.ring.keepers(partition):
             # The peer is a former owner that is handing over its data, and accepts no more records.
             return False
-        if self.partitions.synced[partition] < 0:
+        partitions = self.partitions
+        if partitions.synced[partition] < 0 or partitions.forbidden[partition] & HAND_OVER:
             batch.failed += count
             return False
         return True

@@ -4,38 +4,40 @@ A node that is alive and reachable can still be unfit for some of its work, most
 disk. Code asks ``Conditions.find`` whether an action is forbidden, instead of testing a flag. A
 node also reports its conditions in its status, so that nobody else has to derive them.
 
-For speed, gets, puts and anti-entropy read the flat lists of ``Partitions``, and Raft uses
-``RaftGroups.is_reliable`` and ``open_to_follow``. A test compares them with this table.
+Requests cannot afford to run detectors. Whenever a condition changes, ``Conditions`` therefore
+derives the list ``forbidden``, which has the forbidden actions of each partition as one integer.
+Gets, puts, Raft, anti-entropy and hinted handoff test their own bit in that list.
 
-To add a condition, add its row, its detection (``detection.py``, or the feature's call of
-``Conditions.detect``), and its scenario in ``tests/simulation/disks/test_conditions.py``.
+To add a condition, add its row, its detection (``Conditions.detect`` in ``detection.py`` or in a
+feature), a call of ``Conditions.changed`` wherever it begins or ends, and its scenario in
+``tests/simulation/disks/test_conditions.py``. No request path needs to change.
+
+Some conditions are **polled** instead, because they change in the middle of a request, or have
+exceptions: a full disk still accepts deletes. They count for ``find`` and for the status, but on
+the request path the component that has them enforces them, as the store does by refusing a write.
 """
 
 from collections.abc import Callable, Iterable
 from enum import Enum
-from typing import Final
 
+from kvorum.protocol.actions import (
+    ALL_REQUESTS,
+    APPEND,
+    CAMPAIGN,
+    CHOOSE_TOPOLOGY,
+    FIRST_VOTE,
+    HAND_OVER,
+    LEAD,
+    MAJORITY,
+    RAFT,
+    READ_QUORUM,
+    REPORT,
+    SYNC,
+    VOUCH,
+    WRITE,
+    with_consequences,
+)
 from kvorum.wire.messages import Restriction
-
-# The actions that a condition can forbid. Statuses contain these bits, so they must not change.
-READ: Final = 1  # Serve reads at all.
-READ_QUORUM: Final = 1 << 1  # Count toward a read quorum.
-WRITE: Final = 1 << 2  # Accept new data. A node that cannot is not ready for clients.
-SYNC: Final = 1 << 3  # Sync accepted writes. No fallback node stands in for a node that cannot.
-HAND_OVER: Final = 1 << 4  # Give records to peers.
-VOUCH: Final = 1 << 5  # Tell a damaged peer that it may give up its files.
-CHOOSE_TOPOLOGY: Final = 1 << 6  # Vote on the next topology.
-VOTE: Final = 1 << 7  # Vote in Raft elections, and accept entries.
-FIRST_VOTE: Final = 1 << 8  # Vote for a log's first leader.
-MAJORITY: Final = 1 << 9  # Count toward a majority. Other votes count only if they are unanimous.
-CAMPAIGN: Final = 1 << 10
-LEAD: Final = 1 << 11  # An owner that cannot lead passes requests on, instead of holding them.
-APPEND: Final = 1 << 12  # A leader that cannot append steps down at the next write.
-REPORT: Final = 1 << 13  # Count toward the majority of a read that has no leader.
-RAFT: Final = VOTE | FIRST_VOTE | MAJORITY | CAMPAIGN | LEAD | REPORT
-ALL_REQUESTS: Final = READ | READ_QUORUM | WRITE | RAFT
-# A status reports the conditions that forbid any of these actions.
-REPORTED: Final = READ | READ_QUORUM | WRITE | SYNC | VOTE | MAJORITY | LEAD
 
 
 class Condition(Enum):
@@ -91,9 +93,11 @@ def restriction_of(condition: Condition, reason: str, count: int, bitmap: bytes)
 class _Detector:
     __slots__ = ("applies", "condition", "forbids", "is_of_node")
 
-    def __init__(self, condition: Condition, applies: Callable[[int], bool], of_node: bool) -> None:
+    def __init__(
+        self, condition: Condition, forbids: int, applies: Callable[[int], bool], of_node: bool
+    ) -> None:
         self.condition = condition
-        self.forbids: int = condition.value[0]
+        self.forbids = forbids
         self.applies = applies
         self.is_of_node = of_node
 
@@ -101,19 +105,57 @@ class _Detector:
 class Conditions:
     """Finds the conditions that apply to this node."""
 
-    __slots__ = ("_bitmap", "_detectors", "reason")
+    __slots__ = ("_bitmap", "_derived", "_detectors", "forbidden", "reason")
 
-    def __init__(self, bitmap: Callable[[Iterable[int]], bytes], reason: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        forbidden: list[int],
+        bitmap: Callable[[Iterable[int]], bytes],
+        reason: Callable[[], str],
+    ) -> None:
         """``bitmap`` encodes a set of partitions, and ``reason`` says why writes are refused."""
+        # For each partition, the actions that the conditions other than the polled ones forbid.
+        self.forbidden = forbidden
         self._bitmap = bitmap
         self.reason = reason
         self._detectors: list[_Detector] = []
+        self._derived: list[_Detector] = []  # Those of which ``forbidden`` is derived.
 
     def detect(
         self, condition: Condition, applies: Callable[[int], bool], of_node: bool = False
     ) -> None:
         """Register the test of a condition. It takes a partition, which ``of_node`` ignores."""
-        self._detectors.append(_Detector(condition, applies, of_node))
+        detector = _Detector(condition, with_consequences(condition.value[0]), applies, of_node)
+        self._detectors.append(detector)
+        self._derived.append(detector)
+        for partition in range(len(self.forbidden)):
+            if applies(partition):
+                self.forbidden[partition] |= detector.forbids
+
+    def poll(
+        self, condition: Condition, applies: Callable[[int], bool], of_node: bool = False
+    ) -> None:
+        """Like ``detect``, for a condition that its own component enforces on the request path."""
+        self._detectors.append(_Detector(condition, condition.value[0], applies, of_node))
+
+    def changed(self, partition: int = -1) -> None:
+        """Derive the forbidden actions of a partition again, or by default those of all."""
+        if partition < 0:
+            for number in range(len(self.forbidden)):
+                self.changed(number)
+            return
+        actions = 0
+        for detector in self._derived:
+            if detector.applies(partition):
+                actions |= detector.forbids
+        self.forbidden[partition] = actions
+
+    def refusal(self, action: int, partition: int) -> str:
+        """Return why an action is forbidden in a partition, for the response to a request."""
+        condition = self.find(action, partition)
+        if condition is None:
+            return "this node cannot serve the partition now"
+        return f"this node {restriction_of(condition, self.reason(), 1, b'').text}"
 
     def find(
         self, actions: int, partition: int = -1, excused: Condition | None = None
@@ -143,5 +185,7 @@ class Conditions:
             examined = [-1] if detector.is_of_node else partitions
             if detector.forbids & actions and (hits := list(filter(detector.applies, examined))):
                 bitmap = b"" if detector.is_of_node else self._bitmap(hits)
-                found.append(restriction_of(detector.condition, self.reason(), len(hits), bitmap))
+                one = restriction_of(detector.condition, self.reason(), len(hits), bitmap)
+                one.forbids = detector.forbids
+                found.append(one)
         return found

@@ -24,7 +24,7 @@ def conditions_of(core: Core) -> Conditions:
     def has_corrupt_change(_: int) -> bool:
         return any(key.startswith(SPACE_LOG) for key in buffer.quarantined())
 
-    conditions = Conditions(partitions.bitmap, refusal)
+    conditions = Conditions(partitions.forbidden, partitions.bitmap, refusal)
     for condition, applies in {
         Condition.FENCED: lambda _: core.fencing.by is not None,
         Condition.STORAGE_FAULT: lambda _: buffer.has_storage_fault,
@@ -35,15 +35,16 @@ def conditions_of(core: Core) -> Conditions:
         Condition.LOST_STATE: lambda _: core.refills.has_lost_state and core.catch_up.count > 0,
         Condition.CLOCK_IN_DOUBT: lambda _: core.clocks.is_waiting,
     }.items():
-        conditions.detect(condition, applies, of_node=True)
+        conditions.poll(condition, applies, of_node=True)
+    conditions.detect(Condition.UNVERIFIED, lambda number: partitions.current[number] == NOT_READY)
+    conditions.detect(Condition.CATCHING_UP, lambda number: partitions.behind[number] != 0)
+    conditions.detect(Condition.UNCONFIRMED_COPY, awaits_witness)
+    partitions.on_change = conditions.changed
     for condition, applies in {
-        Condition.UNVERIFIED: lambda number: partitions.current[number] == NOT_READY,
-        Condition.CATCHING_UP: lambda number: partitions.behind[number] != 0,
         Condition.DAMAGED_AND_BEHIND: lambda number: is_damaged() and partitions.behind[number] > 0,
         Condition.INCOMPLETE: lambda number: not partitions.get(number).complete,
         Condition.LOST_RECORDS: lambda number: is_damaged() and not partitions.get(number).complete,
-        Condition.UNCONFIRMED_COPY: awaits_witness,
         Condition.DISK_EXHAUSTED: space.sits_out,
     }.items():
-        conditions.detect(condition, applies)
+        conditions.poll(condition, applies)
     return conditions

@@ -67,7 +67,7 @@ class Rollbacks:
 
     def check(self, member: int, mark: DiskMark | None) -> bool:
         """Check the mark in a member's handshake. Return whether it has revealed a new rollback."""
-        self.awaited.pop(member, None)
+        self._stop_awaiting([member])
         core, state = self._core, self._state
         if (
             mark is None
@@ -83,12 +83,17 @@ class Rollbacks:
         )
         for feature in core.features:
             feature.on_data_lost(None)
-        self.awaited.clear()
+        self._stop_awaiting(list(self.awaited))
         # The state is written last, so that a crash cannot keep it and lose the steps above.
         state.detected_at = max(core.env.wall // 1_000_000, 1)
         state.lost_starts = [*state.lost_starts, mark.nonce][-EARLIER_NONCES_MAX:]
         self._save()
         return True
+
+    def _stop_awaiting(self, members: list[int]) -> None:
+        if any(member in self.awaited for member in members):
+            self.awaited = {one: None for one in self.awaited if one not in members}
+            self._core.conditions.changed()
 
     def _save(self) -> None:
         store = self._core.store
@@ -103,8 +108,8 @@ class Rollbacks:
             return
         self.marks.announce()
         if self.awaited:
-            for member in self.awaited.keys() - self._other_owners().keys():
-                del self.awaited[member]
+            owners = self._other_owners()
+            self._stop_awaiting([member for member in self.awaited if member not in owners])
         if core.store.is_copy and not self.awaited and core.store.writable:
             try:
                 core.store.accept_copy()
@@ -121,7 +126,7 @@ class Rollbacks:
                 core.store.accept_copy()
             except OSError as error:
                 raise _unwritable(error) from error
-            self.awaited.clear()
+            self._stop_awaiting(list(self.awaited))
         self._state.detected_at = 0
         self._save()
         core.when_durable.then(lambda: client.send(encode(RollbackCleared(request.request))))

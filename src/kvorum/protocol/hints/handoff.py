@@ -25,6 +25,7 @@ from kvorum.durations import HINT_CREDIT, HINT_OFFER_INTERVAL
 from kvorum.model.key_hashing import SPACE_HINTS, table_id_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
+from kvorum.protocol.actions import HAND_OVER
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
     RECORD_READ,
@@ -145,6 +146,7 @@ class Handoff(Task):
         self._background = background
         self.env = shared.env
         self._current = partitions.current
+        self._forbidden = partitions.forbidden
         self._recipients: dict[int, Recipient] = {}
         self._offerers: dict[int, Offerer] = {}  # The members that have hints for this node.
         # The index of the owner whose hints were sent first in the previous step. The index
@@ -308,7 +310,7 @@ class Handoff(Task):
             return RECORD_READ
         partition = shared.ring.partition_of_engine_key(key)
         generation = self._current[partition]
-        if generation < 0:
+        if generation < 0 or self._forbidden[partition] & HAND_OVER:
             # This node does not serve the partition yet, which is normal shortly after a start. Try
             # this hint again later.
             self._park(owner, recipient, key, RETRY_PAUSE_US)

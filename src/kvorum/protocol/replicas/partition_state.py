@@ -5,24 +5,26 @@ partition moves, the listed fallback nodes, and former owners that are still dra
 This node keeps a ``Partition`` object for each partition that it knows something about. If the node
 is assigned to the partition, its replica is in one of these states:
 
-    ABSENT ---> INITIALIZING ---> CATCHING_UP <---> SERVING
-        \                          ^     ^             |
-         `----> VERIFYING --------'       `- STALE <---'
+    ABSENT ---> INITIALIZING ---> SERVING <---> STALE
+        \                            ^
+         `----> VERIFYING ----------'
 
 A new replica is INITIALIZING until it has learned the partition's reap generation
 (``reap_generations.py``). A replica from before the current start is VERIFYING until another
-assigned node has confirmed that it missed no reap round. A replica that may lack acknowledged
-writes is CATCHING_UP until it has run anti-entropy with every node that may have them
-(``catch_up.py``). A SERVING replica counts toward read quorums. A replica that did miss a reap
-round is STALE: its records are set aside (``protocol/health/stale_copies.py``), and it then
-catches up from the other owners.
+assigned node has confirmed that it missed no reap round. A replica that did miss a reap round is
+STALE: its records are set aside (``protocol/health/stale_copies.py``), and it then catches up from
+the other owners. In any state, a replica that may lack acknowledged writes is *behind* until it has
+run anti-entropy with every node that may have them (``catch_up.py``).
 
-Only ``Partitions`` modifies these objects. For speed, the request path reads flat lists that
-``Partitions`` derives from them: ``current``, ``writable``, ``owned``, ``synced``, ``epochs`` and
-``behind``.
+These are facts about the replica. **What a replica may do is decided only by the table in**
+``protocol/health/conditions.py``, from which the list ``forbidden`` is derived. ``Standing`` is the
+same answer in the form in which it is sent to other nodes.
+
+Only ``Partitions`` modifies these objects. For speed, the request path reads the role and the reap
+generation from flat lists: ``current``, ``writable``, ``owned`` and ``synced``.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import Enum, IntEnum, auto
 from struct import Struct
 from typing import Final
@@ -30,6 +32,7 @@ from typing import Final
 from kvorum.model.cluster.topology import Topology, skipped_nodes
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
+from kvorum.protocol.actions import HAND_OVER, READ, READ_QUORUM
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.listing import Standing
 
@@ -67,10 +70,7 @@ class ReplicaState(IntEnum):
     # After a restart, the replica waits for another node to confirm that it has missed no tombstone
     # removal. It accepts no reads or writes.
     VERIFYING = 2
-    # Accepts writes, but does not count toward read quorums because it may lack acknowledged
-    # writes.
-    CATCHING_UP = 3
-    SERVING = 4  # Accepts writes and serves reads.
+    SERVING = 4  # Accepts writes and serves reads, although it may still be catching up.
     # The replica has missed a tombstone removal, so it might contain deleted values. Its records
     # are being set aside, and the replica will then be refilled from the other owners.
     STALE = 5
@@ -82,13 +82,6 @@ class ReplicaUse(Enum):
     OWNER_READ = auto()  # A client's read, which only an owner serves.
     COPY = auto()  # A backup's read, which any replica that takes part in anti-entropy serves.
     HINTS = auto()  # A read of hints, which a node serves in any role.
-
-
-# The states in which a replica accepts writes.
-WRITABLE_STATES: Final = (
-    ReplicaState.CATCHING_UP,
-    ReplicaState.SERVING,
-)
 
 
 class Partition:
@@ -183,6 +176,10 @@ class Partitions:
         self.epochs = [0] * ring.partitions
         # For each partition, 1 if the replica may lack acknowledged writes.
         self.behind = [0] * ring.partitions
+        # For each partition, the actions that the node's conditions forbid. ``Conditions`` derives
+        # them when ``on_change`` passes it a partition whose state has changed.
+        self.forbidden = [0] * ring.partitions
+        self.on_change: Callable[[int], None] = lambda number: None
         # Partitions that are no longer assigned to this node and whose records must still be
         # deleted.
         self._unassigned: list[int] = []
@@ -260,7 +257,10 @@ class Partitions:
             generations = self.synced if use is ReplicaUse.COPY else self.current
         if not 0 <= number < len(generations) or generations[number] == NOT_READY:
             return Standing.UNUSABLE
-        if not self.behind[number]:
+        forbidden = self.forbidden[number]
+        if forbidden & (HAND_OVER if use is ReplicaUse.COPY else READ):
+            return Standing.UNUSABLE
+        if not forbidden & READ_QUORUM:
             return Standing.COMPLETE
         if ANY_COMPLETE_REPLICA in self.get(number).awaited:
             return Standing.UNFILLED
@@ -366,7 +366,7 @@ class Partitions:
             self.set_state(partition, ReplicaState.ABSENT)
             if is_agreed(ring.topology):
                 self._forget(partition)
-        elif partition.state in WRITABLE_STATES:
+        elif partition.state == ReplicaState.SERVING:
             # Recompute the per-partition lists that are consulted for every request, because the
             # lists depend on this node's role.
             self.open(partition)
@@ -433,7 +433,7 @@ class Partitions:
         partition.state = state
         partition.stale_proof = None
         role, generation = partition.role, partition.generation
-        if state not in WRITABLE_STATES:
+        if state != ReplicaState.SERVING:
             role, generation = ReplicaRole.NONE, NOT_READY
         self.current[number] = generation
         self.writable[number] = generation if role >= ReplicaRole.PENDING else NOT_READY
@@ -446,12 +446,11 @@ class Partitions:
             self.verifying[number] = partition
         elif state == ReplicaState.STALE:
             self.stale[number] = partition
+        self.on_change(number)
 
     def open(self, partition: Partition) -> None:
-        """Start serving the partition, in the state CATCHING_UP or SERVING."""
-        self.set_state(
-            partition, ReplicaState.CATCHING_UP if partition.awaited else ReplicaState.SERVING
-        )
+        """Start serving the partition."""
+        self.set_state(partition, ReplicaState.SERVING)
 
     # Reap generations.
 
@@ -504,8 +503,7 @@ class Partitions:
             self.awaiting.pop(number, None)
             if partition.role >= ReplicaRole.PENDING:
                 self._set_complete(partition, True)
-        if partition.state in WRITABLE_STATES:
-            partition.state = ReplicaState.CATCHING_UP if awaited else ReplicaState.SERVING
+        self.on_change(number)
 
     def await_all(self, partition: Partition) -> None:
         """Require anti-entropy with every member that may have records that this node lacks."""

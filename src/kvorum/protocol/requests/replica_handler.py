@@ -28,6 +28,8 @@ from kvorum.model.records.stored_record import (
     with_local_dot,
 )
 from kvorum.overrides import override
+from kvorum.protocol.actions import READ, READ_QUORUM, WRITE
+from kvorum.protocol.health.conditions import Conditions
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.partition_state import Partitions
@@ -90,10 +92,12 @@ class ReplicaHandler(BatchHandler):
 
     __slots__ = (
         "_buffer",
+        "_conditions",
         "_current",
         "_dropped",
         "_env",
         "_epochs",
+        "_forbidden",
         "_generations",
         "_hints",
         "_large_bytes",
@@ -105,7 +109,6 @@ class ReplicaHandler(BatchHandler):
         "_shift",
         "_space",
         "_writable",
-        "behind",
         "chunks",
         "saw_newer_topology",
     )  # fmt: skip
@@ -118,11 +121,11 @@ class ReplicaHandler(BatchHandler):
         generations: ReapGenerations,
         merger: Merger,
         hints: Hints,
+        conditions: Conditions,
     ) -> None:
         super().__init__(durable=not shared.store.volatile)
-        # For each partition, 1 if the local replica might still lack acknowledged writes, and
-        # otherwise 0.
-        self.behind = partitions.behind
+        self._conditions = conditions
+        self._forbidden = conditions.forbidden
         self._shared = shared
         self._env = shared.env
         self._records = records
@@ -179,6 +182,7 @@ class ReplicaHandler(BatchHandler):
             self._refusal is not None
             or not is_in_record_space(key)
             or self._writable[partition] != generation
+            or self._forbidden[partition] & WRITE
             or self._epochs[partition] > epoch
             or (self._dropped and table_id_of(key) in self._dropped)
         ):
@@ -283,6 +287,7 @@ class ReplicaHandler(BatchHandler):
                     self._refusal is not None
                     or not is_in_record_space(key)
                     or self._writable[partition] != generation
+                    or self._forbidden[partition] & WRITE
                     or self._epochs[partition] > epoch
                 ):
                     return self._refuse(key, generation, epoch)
@@ -325,6 +330,7 @@ class ReplicaHandler(BatchHandler):
             self._refusal is not None
             or not is_in_record_space(key)
             or self._current[partition] != generation
+            or self._forbidden[partition] & WRITE
             or self._epochs[partition] > epoch
             or table_id_of(key) in self._dropped
         ):
@@ -361,7 +367,14 @@ class ReplicaHandler(BatchHandler):
         self.payload = self._space.refusal_text().encode()
         return UNWRITABLE
 
-    def _refuse(self, key: bytes, generation: int, epoch: int, as_fallback: bool = False) -> int:
+    def _refuse(
+        self,
+        key: bytes,
+        generation: int,
+        epoch: int,
+        as_fallback: bool = False,
+        action: int = WRITE,
+    ) -> int:
         """Determine why an operation cannot be served. Set ``payload`` and return the status."""
         if self._refusal is RETRY_LATER:
             self.payload = b""
@@ -378,6 +391,9 @@ class ReplicaHandler(BatchHandler):
             self.payload = self._epochs[partition].to_bytes(4, "little")
             return OTHER_EPOCH
         local_generation = self._current[partition] if as_fallback else self._writable[partition]
+        if local_generation >= 0 and self._forbidden[partition] & action:
+            self.payload = self._conditions.refusal(action, partition).encode()
+            return UNWRITABLE if action == WRITE else PEER_NOT_READY
         if local_generation == generation:
             self.payload = b"the table has been dropped"
             return NOT_ASSIGNED
@@ -429,8 +445,10 @@ class ReplicaHandler(BatchHandler):
         stored if the generation has changed since then, because tombstones may have been removed.
         Nothing is stored either if the table was dropped or the store does not accept writes.
         """
+        partition = self._ring.partition_of_engine_key(key)
         if (
-            self._writable[self._ring.partition_of_engine_key(key)] == generation
+            self._writable[partition] == generation
+            and not self._forbidden[partition] & WRITE
             and not self._buffer.refusal
             and not (self._space.is_critical and _adds_data(self._records.get(key), copy))
             and table_id_of(key) not in self._dropped
@@ -455,7 +473,8 @@ class ReplicaHandler(BatchHandler):
         """
         self._env.counters.replica_gets += 1
         partition = partition_of_key(key, self._shift)
-        if self._epochs[partition] > epoch:
+        forbidden = self._forbidden[partition]
+        if self._epochs[partition] > epoch or forbidden & READ:
             return self._refuse_get(key, generation, epoch)
         if is_in_record_space(key) and self._writable[partition] == generation:
             if self._buffer.is_cold and self._buffer.is_prefetching(
@@ -472,7 +491,7 @@ class ReplicaHandler(BatchHandler):
             stored = self._records.get_hinted(key)
         else:
             return self._refuse_get(key, generation, epoch)
-        behind = self.behind[partition]
+        behind = forbidden & READ_QUORUM
         if stored is None:
             if not behind:
                 return OK
@@ -503,6 +522,7 @@ class ReplicaHandler(BatchHandler):
         if (
             not is_in_record_space(key)
             or local_generation != generation
+            or self._forbidden[partition] & READ
             or self._epochs[partition] > epoch
         ):
             return self._refuse_get(key, generation, epoch)
@@ -511,7 +531,8 @@ class ReplicaHandler(BatchHandler):
             return LATER
         try:
             query = decode_chunk_query(body)
-            answer = self.chunks.compare(key, query, self.behind[partition] != 0, hinted)
+            is_behind = self._forbidden[partition] & READ_QUORUM != 0
+            answer = self.chunks.compare(key, query, is_behind, hinted)
         except RangeChunkInvalid as error:
             self.payload = str(error).encode()
             return MALFORMED
@@ -532,7 +553,7 @@ class ReplicaHandler(BatchHandler):
         # Temporarily clear the reason for refusing writes, because that reason does not apply to
         # reads.
         refusal, self._refusal = self._refusal, None
-        status = self._refuse(key, generation, epoch, True)
+        status = self._refuse(key, generation, epoch, True, READ)
         self._refusal = refusal
         return status
 

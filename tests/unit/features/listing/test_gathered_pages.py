@@ -91,6 +91,7 @@ def test_other_owners_replace_one_that_cannot_scan(cluster: Cluster, problem: st
     partitions, count = cluster[2].node.partitions, cluster[2].node.ring.partitions
     if problem == "catching up":
         partitions.behind[:] = [1] * count
+        cluster[2].node.conditions.changed()
     elif problem == "down":
         cluster.stop(2)
     elif problem == "older release":

@@ -114,6 +114,7 @@ def test_another_owner_replaces_one_that_cannot_check_a_page(problem: str) -> No
     partitions = cluster[2].node.partitions
     if problem == "catching up":
         partitions.behind[-1] = 1
+        cluster[2].node.conditions.changed()
     elif problem == "down":
         cluster.stop(2)
     elif problem == "not announced":
@@ -127,6 +128,7 @@ def test_another_owner_replaces_one_that_cannot_check_a_page(problem: str) -> No
 def test_page_is_declined_by_a_node_that_is_catching_up() -> None:
     cluster = filled()
     cluster[1].node.partitions.behind[0] = 1
+    cluster[1].node.conditions.changed()
     assert is_declined(read(cluster, query()))
 
 

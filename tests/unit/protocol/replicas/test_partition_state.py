@@ -9,6 +9,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.protocol.replicas.partition_state import ReplicaState
 from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.wire.messages.listing import Standing
 from kvorum.wire.messages.reaping import GenerationState, GenerationStates
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology, with_entry
@@ -51,21 +52,21 @@ def test_partition_gained_during_downtime_serves_reads_only_after_anti_entropy()
     assert partition.state == ReplicaState.INITIALIZING
     adopt_generations(harness)
     harness.connect()
-    assert partition.state == ReplicaState.CATCHING_UP
+    assert (partition.state, bool(partition.awaited)) == (ReplicaState.SERVING, True)
     harness.get(key, r=1)
     harness.answers(3, 0)
     harness.client.found()
     harness.node.catch_up.on_synced(3, [PARTITION])
-    assert partition.state == ReplicaState.SERVING
+    assert (partition.state, partition.awaited) == (ReplicaState.SERVING, ())
     assert partition.complete
 
 
 def test_remaining_owner_catches_up_only_with_the_new_owners() -> None:
     harness = OneNode(topology=initial_topology((1, 2)))
     partitions = harness.node.partitions
-    assert partitions.get(PARTITION).state == ReplicaState.SERVING
+    assert partitions.standing(PARTITION) is Standing.COMPLETE
     partitions.change(with_owners(harness.topology, (3, 1)))
-    assert partitions.get(PARTITION).state == ReplicaState.CATCHING_UP
+    assert partitions.standing(PARTITION) is Standing.CATCHING_UP
     assert partitions.get(PARTITION).complete
     assert [member for member in harness.others if harness.node.catch_up.waits_for(member)] == [3]
 
@@ -85,7 +86,7 @@ def test_returning_owner_reuses_its_old_replica_unless_a_peer_reports_it_stale()
     reassign(harness, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
     assert partition.state == ReplicaState.VERIFYING
     harness.advance(REAP_REPORT_WAIT.us + 100_000)
-    assert partition.state == ReplicaState.CATCHING_UP
+    assert (partition.state, bool(partition.awaited)) == (ReplicaState.SERVING, True)
 
 
 def test_tombstone_removal_counter_is_deleted_together_with_the_replica() -> None:

@@ -46,8 +46,9 @@ from kvorum.features.atomic.raft.retention import Retention
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.wrong_leaf import WrongLeaf
+from kvorum.protocol.actions import LEAD, MAJORITY, REPORT, VOTE
 from kvorum.protocol.core import Core
-from kvorum.protocol.health.conditions import LEAD, MAJORITY, REPORT, VOTE, Condition, Conditions
+from kvorum.protocol.health.conditions import Condition, Conditions
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.protocol.timers import Timer
 from kvorum.storage.prefetch import Wait
@@ -119,10 +120,10 @@ class RaftGroups:
                 self.active_logs[partition] = None
         self.conditions: Conditions = core.conditions
         self._deferral_timer: Timer = Timer(core.timers, self.send_deferred)
-        self.conditions.detect(Condition.UNREADABLE_LOG, self._is_unreadable)
-        self.conditions.detect(Condition.REFILLING, self._is_refilling)
-        self.conditions.detect(Condition.NON_VOTING, self._is_non_voting)
-        self.conditions.detect(Condition.NO_MAJORITY, self._lacks_majority)
+        self.conditions.poll(Condition.UNREADABLE_LOG, self._is_unreadable)
+        self.conditions.poll(Condition.REFILLING, self._is_refilling)
+        self.conditions.poll(Condition.NON_VOTING, self._is_non_voting)
+        self.conditions.poll(Condition.NO_MAJORITY, self._lacks_majority)
 
     @property
     def partitions(self) -> list[int]:
@@ -181,8 +182,8 @@ class RaftGroups:
 
     def open_to_follow(self, partition: int) -> RaftLog | None:
         """A faster ``open_to_vote``, for entries that the store and the replica have admitted."""
-        if self._core.store.is_copy:
-            return self.open_to_vote(partition)
+        if self.conditions.forbidden[partition] & VOTE:
+            return None
         log = self.open(partition)
         return log if log.is_readable else None
 
@@ -234,27 +235,23 @@ class RaftGroups:
 
         The result is False while the partition moves, and until its log has been loaded.
         """
-        return self._is_reliable(partition, self.logs.get(partition), self._core.partitions.behind)
+        return self._is_reliable(partition, self.logs.get(partition))
 
     def reliable_logs(self, first: int, count: int) -> list[RaftLog | None]:
         """Return the loaded logs of consecutive partitions, with None unless ``is_reliable``."""
-        behind: list[int] = self._core.partitions.behind
         logs: list[RaftLog | None] = []
         for partition in range(first, first + count):
             log = self.logs.get(partition)
-            logs.append(
-                log if log is not None and self._is_reliable(partition, log, behind) else None
-            )
+            logs.append(log if log is not None and self._is_reliable(partition, log) else None)
         return logs
 
-    def _is_reliable(self, partition: int, log: RaftLog | None, behind: list[int]) -> bool:
-        """For speed, test the partition's conditions that forbid ``REPORT`` directly."""
+    def _is_reliable(self, partition: int, log: RaftLog | None) -> bool:
+        """For speed, test the polled conditions of the log that forbid ``REPORT`` directly."""
         if not (
             0 <= partition < self.ring.partitions
             and self.primary_region.owns(partition)
-            and not behind[partition]
+            and not self.conditions.forbidden[partition] & REPORT
             and self.ring.is_settled(partition)
-            and not (self._core.store.is_copy and self.conditions.find(REPORT, partition))
         ):
             return False
         if log is None:

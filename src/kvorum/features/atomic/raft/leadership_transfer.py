@@ -37,7 +37,7 @@ class LeadershipTransfer:
         self._hung_disks = elections.hung_disks
         # When a corrupt record last made this node give up each partition's leadership.
         self._corrupt_since: dict[int, int] = {}
-        core.conditions.detect(Condition.CORRUPT_RECORD, self._awaits_repair)
+        core.conditions.poll(Condition.CORRUPT_RECORD, self._awaits_repair)
 
     def on_probe_interval(self) -> None:
         """Hand one leadership to its preferred leader, or many if this node is slow."""

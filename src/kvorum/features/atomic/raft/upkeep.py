@@ -9,7 +9,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, Role
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import WRITABLE_STATES
+from kvorum.protocol.replicas.partition_state import ReplicaState
 from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp
 
@@ -84,7 +84,7 @@ class LogUpkeep:
                 leader.send_commit_index()
         for partition in overdue:
             log = groups.logs.get(partition)
-            if log is None or core.partitions.get(partition).state not in WRITABLE_STATES:
+            if log is None or core.partitions.get(partition).state != ReplicaState.SERVING:
                 continue
             leader_id = groups.reachable_leader(log)
             if leader_id == NO_LEADER_ID:
@@ -138,7 +138,7 @@ class LogUpkeep:
         core, groups = self._core, self._groups
         put_id_lifetime_us = 2 * core.config.retry_window_ms * 1000
         log = groups.open(partition)
-        if core.partitions.get(partition).state not in WRITABLE_STATES or not log.is_readable:
+        if core.partitions.get(partition).state != ReplicaState.SERVING or not log.is_readable:
             return
         groups.try_become_voting(log)
         # The first check after a move leaves the election to the preferred leader, so that the
