@@ -10,7 +10,14 @@ from kvorum.protocol.actions import VOUCH
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.survey import INTACT, stores_records
 from kvorum.storage.damage_report import DamageReport, RepairStage
-from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillResponse, StatusAnswer
+from kvorum.wire.messages import (
+    ROLE_DAMAGED,
+    DamageStatus,
+    Hello,
+    RefillResponse,
+    StatusAnswer,
+    StoreStart,
+)
 
 
 class Refills:
@@ -75,7 +82,9 @@ class Refills:
         code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
         topology = encode_topology(core.ring.topology)
         complete = b"" if core.store.failed else core.partitions.complete_flags
-        start, corrupt_rows = core.handshakes.own_start(), core.store.buffer.quarantine_count
+        store = core.store
+        start = StoreStart(store.store_id, store.start_count, store.nonce)
+        corrupt_rows = store.buffer.quarantine_count
         return RefillResponse(code, problem, not problem, topology, complete, start, corrupt_rows)
 
     def _has_found_corruption(self, member: int) -> bool:
