@@ -75,8 +75,9 @@ def change(c):
 
 @step(ELEMENTS, weight=0.3)
 def outlive_first_lifetime(c):
-    """All elements expire together, so a later change extends or shortens the earlier ones."""
-    lifetimes = c.choose("lifetimes", (((1, False), (3600, True)), ((3600, False), (1, False))))
+    """All elements expire together, so a change can extend or shorten the earlier ones' life."""
+    first, second = c.branch("seconds", ((1, 3600), (3600, 1)))
+    lifetimes = (first, False), (second, c.choose("extend only", (False, True)))
     for name, (seconds, extend_only) in zip(NAMES, lifetimes, strict=False):
         written = new_elements(c, [name])
         function = partial(_open(c).change, *python_form(c, written), ttl_seconds=seconds)
