@@ -19,6 +19,10 @@ NOT_PASSED = {
     "limits only how long a failing request takes": "*(timeout_ms)",
     "is accepted for clients that send it with every operation": "batch get(content_type)",
 }
+NOT_JUDGED = {
+    "has an effect only with fallback nodes, and there is one node": "change(sloppy)",
+    "is compared with a GET by its status and ETag, but not by its duration": "head(wait)",
+}
 # The types of table on which each spelling of the requests makes its tours.
 TOURS = {
     CarefulHttp: ("siblings", "atomic", "counter"),
@@ -44,12 +48,28 @@ def test_program_matches_the_model_on_a_real_node(node, number, tmp_path, monkey
     assert not failures, "\n".join(failures)
 
 
-def test_each_http_parameter_is_passed(node, tmp_path, monkeypatch):
-    runs = {
-        f"{name} with {kind.__name__}": partial(
-            run_on_node, plan, tmp_path, node.address("a"), node.url("a"), kind
-        )
-        for kind, table_types in TOURS.items()
-        for name, plan in plans_by_step(table_types, HTTP_KINDS).items()
+@pytest.fixture
+def tours(node, tmp_path):
+    on_node = partial(
+        run_on_node, folder=tmp_path, address=node.address("a"), http_url=node.url("a")
+    )
+    return {
+        f"{name} with {spelling.__name__}": partial(on_node, plan, only=spelling)
+        for kind in HTTP_KINDS
+        for spelling, table_types in TOURS.items()
+        # These tours wait in real time, and the type of table makes no difference to them.
+        for name, plan in plans_by_step(
+            table_types[:1] if kind == "wait" else table_types, [kind]
+        ).items()
     }
-    HttpWatcher(monkeypatch).check_passed(NOT_PASSED, runs)
+
+
+def test_each_http_parameter_is_passed(tours, monkeypatch):
+    HttpWatcher(monkeypatch).check_passed(NOT_PASSED, tours)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_each_http_parameter_is_judged(tours, monkeypatch):
+    watcher = HttpWatcher(monkeypatch)
+    watcher.check_judged(NOT_JUDGED, tours, watcher.check_passed(NOT_PASSED, tours))

@@ -17,13 +17,14 @@ from tests.support.api_model.program import ALL_CASES
 KEY = RECORD_KEYS.index(("r", "1"))
 # The time in which the nodes notice a network partition.
 DETECTION_US = 3 * SECOND
-# The steps whose calls the other interfaces can express.
+# The steps whose calls the other interfaces can express. Those that judge the most parameters come
+# first, because the search for a tour that notices a dropped parameter follows this order.
 HTTP_KINDS = (
+    "give_a_setting", "read_with_bad_option", "write_with_bad_option", "use_context_of_another_key",
     "get", "set_value", "put", "write_with_context", "put_if_absent", "delete", "touch", "wait",
     "get_many", "write_many", "delete_many", "read", "change", "remove_with_quorum",
     "touch_elements", "clear", "add_to_counter", "list_keys", "read_range", "create_table",
-    "set_table", "list_tables", "give_a_setting", "drop_table_by_id", "read_with_bad_option",
-    "write_with_bad_option", "use_context_of_another_key", "read_feed_from_now",
+    "set_table", "list_tables", "drop_table_by_id", "read_feed_from_now",
 )  # fmt: skip
 COMMAND_KINDS = (
     *HTTP_KINDS, "add", "use_key_commands", "add_to_hex_key", "import_foreign_files",

@@ -68,6 +68,8 @@ def _siblings(documents):
 
 def _response_of(outcome):
     """Translate the result of a get in a batch or in a listing."""
+    if "replicas" not in outcome:
+        raise Mismatch(f"wrong result: {outcome} lacks the result of a read")
     expires = outcome.get("expires")
     return Response(
         _siblings(outcome.get("siblings", [outcome])),
