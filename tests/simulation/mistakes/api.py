@@ -2,8 +2,6 @@
 
 from decimal import Decimal
 
-import msgspec
-
 from kvorum.cli.data import export
 from kvorum.client.api import crdt_types, sync_table_methods
 from kvorum.client.follow.worker import Worker
@@ -13,8 +11,8 @@ from kvorum.client.ops.multi_request import Update
 from kvorum.errors import OutcomeUnknown
 from kvorum.features.atomic import mutations
 from kvorum.features.listing import gathered_pages
-from kvorum.features.ranges.watch import KeyWatches
 from kvorum.model.records import crdt_set_map
+from tests.simulation.mistakes.waiting import node_keeps_no_line
 
 
 def range_includes_its_end(patch):
@@ -81,12 +79,7 @@ def export_omits_how_elements_are_stored(patch):
 def lock_has_no_queue(patch):
     """Neither the record nor the node keeps the order of the waiters."""
     patch.setattr(lease, "QUEUE_AFTER_US", 1 << 40)
-    on_query = KeyWatches.on_query
-
-    def forget_the_waiter(self, client, query):
-        on_query(self, client, msgspec.structs.replace(query, waiter=""))
-
-    patch.setattr(KeyWatches, "on_query", forget_the_waiter)
+    node_keeps_no_line(patch)
 
 
 def worker_repeats_a_slow_change_with_the_same_lease(patch):

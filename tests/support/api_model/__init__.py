@@ -9,6 +9,7 @@
 - ``tours.py`` plans runs of each step in all its ``cases.py``, and ``parameters.py`` watches what
   they pass.
 - ``simulated.py`` provides the simulated cluster, with ``threads.py`` and ``clients.py``.
+- ``waiting/`` judges how long calls take, and has the steps with crowds, stalls and deaths.
 - ``real.py`` runs the same programs on a real node, also through ``interfaces/``.
 
 To add a call or a parameter, write a step for it. ``tests/simulation/api/test_parameters.py``

@@ -10,8 +10,9 @@ from kvorum.simulator.exemptions import describe_uses
 from kvorum.simulator.plans.plan_file import write_plan
 from kvorum.simulator.plans.shrink import Shrinker
 from kvorum.simulator.run import Totals, run_seeds
-from tests.support.api_model.plans import TYPES, draw_program
-from tests.support.api_model.simulated import UNJUDGED, run_program, run_seed
+from tests.support.api_model.plans import TYPES
+from tests.support.api_model.simulated import UNJUDGED, draw_seed, run_program, run_seed
+from tests.support.api_model.waiting.plans import KINDS
 
 
 def show(text):
@@ -64,13 +65,15 @@ def main():
     parser.add_argument("--shrink", action="store_true", help="with --seed: print a minimal plan")
     parser.add_argument("--trace", action="store_true", help="with --seed: print all events")
     parser.add_argument("--types", nargs="+", default=TYPES, help="use only these types of table")
-    options = parser.parse_args()
-    if options.seed is not None:
-        return run_one(draw_program(options.seed, options.types), options.shrink, options.trace)
-    seeds = range(options.first, options.first + options.seeds)
-    return run_many(
-        partial(run_seed, types=options.types), seeds, options.processes, options.failures
+    parser.add_argument(
+        "--waiting", nargs="+", choices=KINDS, default=(), help="add such steps to every seed"
     )
+    options = parser.parse_args()
+    choices = {"types": options.types, "waiting_kinds": options.waiting}
+    if options.seed is not None:
+        return run_one(draw_seed(options.seed, **choices), options.shrink, options.trace)
+    seeds = range(options.first, options.first + options.seeds)
+    return run_many(partial(run_seed, **choices), seeds, options.processes, options.failures)
 
 
 if __name__ == "__main__":

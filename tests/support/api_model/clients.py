@@ -49,7 +49,12 @@ class _Runtime(KillableRuntime):
         self._io.call_session(submit)
 
     def wait(self, call, batch):
-        self._threads.wait(lambda: call.open <= call.enough)
+        try:
+            self._threads.wait(lambda: call.open <= call.enough)
+        except BaseException:
+            for request in batch:
+                self._io.session.abandon(request)
+            raise
 
     def sleep(self, duration):
         self._threads.sleep(duration)

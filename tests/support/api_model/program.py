@@ -174,6 +174,9 @@ class Program(ABC):
 
     # Steps.
 
+    def step_of(self, kind):
+        return STEPS[kind].run
+
     def perform(self, work):
         table, random = self.tables[work.table], Random(work.dice)
         if table.is_reserved:
@@ -184,7 +187,7 @@ class Program(ABC):
         if work.kind.endswith(ALL_CASES):
             self._tour(caller, work.kind.removesuffix(ALL_CASES))
         else:
-            self._judge(caller, f"client {work.client} {work.kind}", STEPS[work.kind].run)
+            self._judge(caller, f"client {work.client} {work.kind}", self.step_of(work.kind))
 
     def _tour(self, c, kind):
         """Run a step in all its cases. Each run finds a value, and its effect is read back.

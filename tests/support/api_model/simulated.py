@@ -34,6 +34,8 @@ from tests.support.api_model.model.history import SECOND, FaultPeriods
 from tests.support.api_model.plans import TYPES, draw_program
 from tests.support.api_model.program import Program
 from tests.support.api_model.threads import Lock, Threads
+from tests.support.api_model.waiting import plans as waiting
+from tests.support.api_model.waiting.stopwatch import Stopwatch
 from tests.support.command_line import kvorum
 
 # The clients connect in the second after the cluster's start, and then the program begins.
@@ -67,6 +69,7 @@ class SimulatedProgram(Program):
         super().__init__(plan, FaultPeriods(map(_period_of, plan.faults)), folder)
         self.world = World(plan, trace, until, is_judged=False)
         self.threads = Threads(self.world.schedule, self._on_exception)
+        self.stopwatch = Stopwatch(self)
         self._terminal = Lock(self.threads)
         self._uses_commands = uses_commands
         self._warnings = Counter()
@@ -90,6 +93,9 @@ class SimulatedProgram(Program):
             ended.wait()
         if errors:
             raise min(errors, key=lambda error: not isinstance(error, AssertionError))
+
+    def step_of(self, kind):
+        return partial(waiting.run_step, kind) if kind in waiting.KINDS else super().step_of(kind)
 
     def new_client(self, only=0):
         io = self.world.add_client(knows_all=True, only=only)
@@ -165,6 +171,7 @@ class SimulatedProgram(Program):
             patch.object(writer, "time_ns", lambda: (EPOCH + self.now()) * 1_000),
             patch.object(renewal, "threading", self.threads.as_module()),
             patch.dict(os.environ, XDG_STATE_HOME=str(self.folder)),
+            *self.stopwatch.patches(),
         )
 
     def _connect(self):
@@ -248,5 +255,13 @@ def run_program(plan, keep_trace=False, until="", uses_commands=False):
     )
 
 
-def run_seed(seed, types=TYPES):
-    return run_program(draw_program(seed, types))
+def draw_seed(seed, types=TYPES, waiting_kinds=()):
+    """Return a seed's plan. With ``waiting_kinds``, it has steps of these kinds in any case."""
+    if not (waiting_kinds or waiting.is_waiting_seed(seed)):
+        return draw_program(seed, types)
+    plan = draw_program(seed, types, members=waiting.draw_members(seed))
+    return waiting.with_waiting(plan, waiting_kinds or waiting.KINDS)
+
+
+def run_seed(seed, types=TYPES, waiting_kinds=()):
+    return run_program(draw_seed(seed, types, waiting_kinds))

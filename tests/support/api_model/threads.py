@@ -47,6 +47,11 @@ class Threads:
         if thread in self._waiting:
             thread.switch()
 
+    def interrupt(self, thread, error):
+        """Raise an exception in a thread that is waiting. Only an event may call this."""
+        if thread in self._waiting:
+            thread.throw(error)
+
     def wait(self, is_over, timeout_us=None):
         """Suspend the calling thread until ``is_over()`` holds after a wake-up, or the timeout."""
         thread, schedule = getcurrent(), self._schedule

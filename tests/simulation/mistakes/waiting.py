@@ -1,0 +1,71 @@
+"""Mistakes that give right results too late. The API model's time bounds must catch them."""
+
+import msgspec
+
+from kvorum.backoff import doubled_pause_us
+from kvorum.client.locks.lease import Lease
+from kvorum.client.locks.lock import Lock
+from kvorum.client.runtime.turns import Turn
+from kvorum.features.ranges.watch import KeyWatches
+from kvorum.features.table_activity import TableActivity
+from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord
+from tests.support.api_model import clients
+
+
+def node_keeps_no_line(patch):
+    on_query = KeyWatches.on_query
+
+    def forget_the_waiter(self, client, query):
+        on_query(self, client, msgspec.structs.replace(query, waiter=""))
+
+    patch.setattr(KeyWatches, "on_query", forget_the_waiter)
+
+
+def set_changes_poll_for_their_turn(patch):
+    async def poll(self, turn: Turn, duration):
+        pauses = 0
+        while not turn.is_first:
+            await self.sleep(doubled_pause_us(250, 50_000, pauses))
+            pauses += 1
+
+    patch.setattr(clients._AsyncRuntime, "wait_for", poll)
+
+
+def takeover_keeps_dead_waiters(patch):
+    """Every waiter joins the queue in the record, and only its turn removes it."""
+    take, wait = Lease._take, Lease._wait
+
+    def keep_the_queue(self, found, payload):
+        own_ids = self._own_ids
+        if found:
+            self._own_ids = [*own_ids, LeaseRecord.decode(found.data[0]).holder]
+        try:
+            return take(self, found, payload)
+        finally:
+            self._own_ids = own_ids
+
+    def join_in_any_case(self, found, deadline):
+        queue_at = self._began + QUEUE_AFTER_US
+        if self._runtime.now() < queue_at:
+            deadline = min(queue_at, deadline or queue_at)
+        found = wait(self, found, deadline)
+        self._is_first = True
+        return found
+
+    patch.setattr(Lease, "_take", keep_the_queue)
+    patch.setattr(Lease, "_wait", join_in_any_case)
+
+
+def report_of_a_write_is_sent_once(patch):
+    patch.setattr(TableActivity, "on_connected", lambda self, member: None)
+
+
+def lost_lock_keeps_its_turn(patch):
+    new_lease = Lock._new_lease
+    patch.setattr(Lock, "_end_lost_turn", lambda *arguments: None)
+    patch.setattr(Lock, "_new_lease", lambda self, turn: new_lease(self, None))
+
+
+def handover_wakes_all_waiters(patch):
+    node_keeps_no_line(patch)
+    patch.setattr(Lock, "_contend", lambda self, lease, began, wait: lease.acquire(wait, began))
