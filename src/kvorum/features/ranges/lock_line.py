@@ -64,10 +64,9 @@ class LockLine:
         self._reviewed: tuple[bytes | None, bool] | None = None
         self._is_free = False
         self._record: LeaseRecord | None = None
-        self._is_offered = (
-            False  # Whether somebody was woken to take the lock in its current state.
-        )
-        self._offered_to = ""
+        # Whether somebody was woken to take the lock in its current state.
+        self._is_offered = False
+        self._offered_to = ""  # The waiter that was last told that the lock is free.
         # The first waiter keeps its place until this time while it reads the lock.
         self._reader: _Waiter | None = None
         self._reads_until = 0

@@ -32,7 +32,7 @@ from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.changes import FIRST, WaitAnswer, WaitQuery
+from kvorum.wire.messages.changes import FIRST, FREE, WaitAnswer, WaitQuery
 
 # A watch responds this long after a write, so that the other replicas have the write too, and a
 # key that is written constantly does not make its watchers read it constantly.
@@ -68,7 +68,9 @@ class KeyWatches(Feature):
         mark = self._change_token(key)
         is_in_line = bool(query.waiter) and mark is not None
         if not query.wait_ms or (mark != query.mark and not is_in_line):
-            client.send(encode(WaitAnswer(query.request, mark)))
+            # Without a line, a client that has just released a lock has nobody to wait for.
+            advice = FREE if query.follows_release else FIRST
+            client.send(encode(WaitAnswer(query.request, mark, advice)))
             return
         self.requests.make_room(client, WATCHES_MAX, "requests that wait for a change")
         longest = NON_OWNER_WATCH_MAX_US if mark is None else LONG_POLL.us

@@ -9,7 +9,7 @@ from kvorum.features.ranges.watch import KeyWatches
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+from kvorum.wire.messages.changes import FREE, WaitAnswer, WaitQuery
 from tests.support.fakes.recording import OneNode, RecordingPort
 
 SECOND = 1_000_000
@@ -61,6 +61,14 @@ def test_watch_on_a_node_that_does_not_own_the_key_ends_after_one_second() -> No
     assert not harness.client.payloads
     harness.advance(watch.WAKE_DELAY_US)
     assert response_mark(harness) is None
+
+
+@pytest.mark.parametrize("owned", [True, False])
+def test_lone_client_that_has_just_released_a_lock_need_not_read_it(owned: bool) -> None:
+    harness = OneNode(count=5, n=3)
+    key = harness.owned_key(owned=owned)
+    harness.question(WaitQuery(5, DEFAULT_TABLE_ID, key, b"", -1, 5_000, "waiter", 0, True))
+    assert harness.client.message(WaitAnswer).advice == FREE
 
 
 @pytest.mark.long
