@@ -95,6 +95,11 @@ def expire(scenario: Scenario) -> None:
 
 
 def report_expiry(scenario: Scenario) -> None:
+    # A periodic round of anti-entropy that happens to meet a deferred Raft entry compares a whole
+    # leaf. This job is shorter than the interval, so begin that interval now.
+    for process in scenario.cluster._world.running:
+        for session in process.node.anti_entropy.sessions.values():
+            session.timer.start(process.node.config.exchange_interval_ms * 1000)
     for _ in range(2):
         scenario.atomic.set(KEYS[0], b"brief", ttl_seconds=1)
         with scenario.atomic.changes(timeout_seconds=3) as feed:
