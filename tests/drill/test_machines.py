@@ -1,17 +1,20 @@
 """Three machines of four nodes go through the life of a cluster, with TLS and under load.
 
-Each step takes one command on each machine that it concerns, and loses no acknowledged write.
+Each step takes one command on each machine that it concerns, and loses no acknowledged write. A
+continuous backup runs throughout, and in the end restores a moment at which a machine was dead.
 ``KVORUM_TEST_DRILL_CORES=2`` makes the machines smaller. ``KVORUM_TEST_DRILL_RELEASE`` names a
 directory with a compiled 0.4.0, which otherwise runs from its stored source as pure Python.
 """
 
 import os
 import shutil
+import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -20,6 +23,7 @@ from tests.compatibility.make import extract
 from tests.compatibility.release_order import NAMES, RELEASES
 from tests.support.network.machine_load import TABLES, WRONG_VALUE
 from tests.support.network.machines import OPERATOR, Servers, empty_servers
+from tests.support.processes.runbooks import commands_in, steps_in
 from tests.support.processes.traffic import Program
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
@@ -30,15 +34,25 @@ CORES = int(os.environ.get("KVORUM_TEST_DRILL_CORES", "4"))
 FIRST_THREE = ("m1", "m2", "m3")
 SETUP = "Set up the cluster"
 TIMEOUT_SECONDS = 180.0
+# A restore has every write that was acknowledged more than this long before its time.
+RESTORE_MARGIN_SECONDS = 2
 
 
 class Drill:
     """Checks after each step that the cluster has kept its promises."""
 
-    def __init__(self, servers: Servers, application: Program, initial_keys: list[str]) -> None:
+    def __init__(
+        self,
+        servers: Servers,
+        application: Program,
+        backup: "subprocess.Popen[bytes]",
+        initial_keys: list[str],
+    ) -> None:
         self._servers = servers
         self._application = application
+        self._backup = backup
         self._initial_keys = initial_keys
+        self._moment_of_outage = 0  # A restorable Unix time at which a machine was dead.
 
     @contextmanager
     def step(self, title: str, **nodes: int) -> Iterator[None]:
@@ -48,6 +62,7 @@ class Drill:
         yield
         wait_for_cluster(self._servers, nodes)
         self.wait_for_writes()
+        self.wait_until_restorable()
         assert self._servers.lost_among(self._initial_keys + application.written) == []
         assert [request for request in application.failed if WRONG_VALUE in request.error] == []
         sys.stdout.write(
@@ -69,6 +84,42 @@ class Drill:
             TIMEOUT_SECONDS,
         )
 
+    def wait_until_restorable(self) -> int:
+        """Wait until the backup has all writes so far, and return a time that restores them."""
+        wanted, latest = time.time() + RESTORE_MARGIN_SECONDS, 0
+
+        def is_restorable() -> bool:
+            nonlocal latest
+            assert self._backup.poll() is None, "the backup service has ended"
+            time.sleep(1)  # The service polls once a second, and each check starts a process.
+            latest = self._servers.latest_restorable_time()
+            return latest > wanted
+
+        wait_until(is_restorable, "the latest restorable time does not advance", TIMEOUT_SECONDS)
+        return latest
+
+    def kill_and_note_moment(self, machine: str) -> None:
+        """Kill a machine, and wait until writes that it has missed can be restored."""
+        self._servers.machines[machine].kill()
+        self.wait_for_writes()
+        self._moment_of_outage = self.wait_until_restorable()
+
+    def check_restore(self) -> None:
+        """Restore the moment at which a machine was dead, into a cluster that replaces this one."""
+        servers, moment = self._servers, self._moment_of_outage
+        puts = [one for one in self._application.requests if one.kind == "put" and not one.error]
+        earlier = [put.key for put in puts if put.ended < moment - RESTORE_MARGIN_SECONDS]
+        later = [put.key for put in puts if put.began > moment]
+        assert earlier
+        assert later
+        sys.stdout.write(servers.run("kvorum backup list /backup"))
+        servers.start_empty_cluster()
+        at = datetime.fromtimestamp(moment, UTC).isoformat()
+        servers.run(f"kvorum restore /backup --at {at}")
+        assert servers.lost_among(self._initial_keys + earlier) == []
+        assert set(servers.lost_among(later)) == set(later), "later writes were restored"
+        sys.stdout.write(f"restore of {at}: has {len(earlier)} writes, lacks {len(later)} later\n")
+
 
 def wait_for_cluster(servers: Servers, nodes: dict[str, int]) -> None:
     """Wait until the cluster has these nodes, and can spare any machine."""
@@ -85,11 +136,14 @@ def wait_for_cluster(servers: Servers, nodes: dict[str, int]) -> None:
 
 @contextmanager
 def under_load(servers: Servers) -> Iterator[Drill]:
+    """Run the application and the backup service during the block, and then test the backup."""
     keys = servers.fill()
-    with servers.application() as application:
-        drill = Drill(servers, application, keys)
+    with servers.backup_service() as backup, servers.application() as application:
+        drill = Drill(servers, application, backup, keys)
         drill.wait_for_writes()
+        drill.wait_until_restorable()
         yield drill
+    drill.check_restore()
 
 
 def test_setup_procedure_gives_a_secure_cluster_that_survives_its_first_machine(tmp_path) -> None:
@@ -104,18 +158,17 @@ def test_setup_procedure_gives_a_secure_cluster_that_survives_its_first_machine(
         servers.run("systemctl restart kvorum@m2")
         servers.follow(SETUP, 4, 5)
         with under_load(servers) as drill, drill.step("replacement", m2=CORES, m3=CORES, m4=CORES):
-            servers.machines["m1"].kill()
-            drill.wait_for_writes()
+            drill.kill_and_note_moment("m1")
             servers.follow("Add a machine", 1)
             servers.machines["m4"].wait_for_starts(CORES)
             servers.follow("Replace a dead machine", 2)
 
 
 def found_with_release(servers: Servers, source: Path) -> None:
-    """Create the cluster as the manual of 0.4.0 did, which listed every node with a zone."""
+    """Create the cluster with 0.4.0 and without zones, so that replicas share machines."""
     servers.releases = dict.fromkeys((*FIRST_THREE, OPERATOR), source)
     nodes = [
-        f"--node {name}-{core + 1}=10.0.0.{name[1]}:{7401 + core},zone={name}"
+        f"--node {name}-{core + 1}=10.0.0.{name[1]}:{7401 + core}"
         for name in FIRST_THREE
         for core in range(CORES)
     ]
@@ -128,7 +181,8 @@ def found_with_release(servers: Servers, source: Path) -> None:
         servers.run(f"echo 'KVORUM_OPTIONS={options}' > /etc/kvorum/{name}.env")
         servers.run(f"systemctl start kvorum@{name}")
     del servers.releases[OPERATOR]
-    servers.follow(SETUP, 4)
+    servers.run(commands_in(steps_in("machines.md", SETUP)[4])[0])  # Sets the shell's variables.
+    servers.run("kvorum status --check m1-1 --wait 1min")
 
 
 def test_machines_are_upgraded_rebooted_replaced_added_and_removed_without_loss(tmp_path) -> None:
@@ -138,18 +192,27 @@ def test_machines_are_upgraded_rebooted_replaced_added_and_removed_without_loss(
     with empty_servers(tmp_path, CORES) as servers:
         found_with_release(servers, release)
         with under_load(servers) as drill:
+            upgrade_three_machines(servers, drill)
             maintain_three_machines(servers, drill)
+            remove_founder_and_add_it_again(servers, drill)
             replace_third_machine(servers, drill)
             change_cores(servers, drill, m2=CORES, m4=CORES)
 
 
-def maintain_three_machines(servers: Servers, drill: Drill) -> None:
+def upgrade_three_machines(servers: Servers, drill: Drill) -> None:
     three = dict.fromkeys(FIRST_THREE, CORES)
+    with drill.step("zones", **three):
+        assert "replicas share a machine" in servers.run("kvorum status --check", exit_code=1)
+        servers.follow("Spread the replicas over the machines", 1, 2, page="upgrade.md")
+
     for name in FIRST_THREE:
         with drill.step(f"upgrade of {name}", **three):
             del servers.releases[name]
             servers.run(f"systemctl restart kvorum@{name}")
 
+
+def maintain_three_machines(servers: Servers, drill: Drill) -> None:
+    three = dict.fromkeys(FIRST_THREE, CORES)
     with drill.step("reboot of m1", **three):
         servers.run("systemctl stop kvorum@m1")
         drill.wait_for_writes()
@@ -166,6 +229,22 @@ def maintain_three_machines(servers: Servers, drill: Drill) -> None:
             servers.run(f"systemctl start kvorum@{name}")
 
 
+def remove_founder_and_add_it_again(servers: Servers, drill: Drill) -> None:
+    """The machine returns with its name, its address and the original topology file."""
+    earlier = {member.id for member in servers.topology().members if member.name[:2] == "m3"}
+    with drill.step("removal and return of m3", **dict.fromkeys(FIRST_THREE, CORES)):
+        drill.kill_and_note_moment("m3")
+        servers.run("kvorum remove m3 --lost")
+        shutil.rmtree(servers.machines["m3"].data)
+        servers.follow("Add a machine", 1, on="m3", shown="m4")
+        servers.machines["m3"].wait_for_starts(CORES)
+        servers.follow("Add a machine", 2, on="m3", shown="m4")
+    assert earlier.isdisjoint(member.id for member in servers.topology().members)
+
+    with drill.step("restart of the new m3", **dict.fromkeys(FIRST_THREE, CORES)):
+        servers.run("systemctl restart kvorum@m3")
+
+
 def replace_third_machine(servers: Servers, drill: Drill) -> None:
     with drill.step("fourth machine", m1=CORES, m2=CORES, m3=CORES, m4=CORES):
         servers.follow("Add a machine", 1)
@@ -173,8 +252,15 @@ def replace_third_machine(servers: Servers, drill: Drill) -> None:
         servers.follow("Add a machine", 2)
 
     with drill.step("leave of m3", m1=CORES, m2=CORES, m4=CORES):
-        servers.run("kvorum leave m3 --ignore-disk-space")
+        servers.follow("Decommission a machine", 2, 3, on="m3")
         assert servers.machines["m3"].wait() == 0
+
+    with drill.step("new address of m4", m1=CORES, m2=CORES, m4=CORES):
+        servers.run("systemctl stop kvorum@m4")
+        servers.host_of["m4"] = "m3"
+        servers.add_options("m4", "--admin 10.0.0.3 --listen 10.0.0.3")
+        servers.run("systemctl start kvorum@m4")
+        servers.machines["m4"].wait_for_starts(CORES)
 
 
 def change_cores(servers: Servers, drill: Drill, **others: int) -> None:
