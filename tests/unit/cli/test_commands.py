@@ -226,10 +226,13 @@ def test_put_without_write_quorum_reports_unknown_outcome(
 
 
 def test_table_create_reports_unreachable_nodes(terminal: Terminal, cluster: Cluster) -> None:
-    cluster.pause("bc")
+    cluster.pause("c")
     at_a = ("--nodes", cluster.address("a"))
     assert terminal.run("table", "create", "carts", "--json", *at_a) == 0
-    assert terminal.document()["unreached"] == ["b", "c"]
+    assert terminal.document()["unreached"] == ["c"]
+    cluster.pause("b")
+    assert terminal.run("table", "create", "orders", *at_a) == 1
+    assert_mentions(terminal.stderr, "not created", "voters", "b, c")
 
 
 def test_write_command_explains_why_its_preliminary_read_failed(
