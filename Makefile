@@ -2,9 +2,10 @@
 # "make build" and some tests also need a C compiler.
 SHELL := /bin/bash
 BIN := .venv/bin
-SEEDS ?= 100
+SEEDS ?=
+ONLY ?=
 ROWS ?=
-MINUTES ?= 60
+MINUTES ?=
 # The tests run fixed seeds. "make sim" and "make torture" start from a fresh one unless FROM is given.
 FRESH_SEED := $(shell echo $$((RANDOM * 32768 + RANDOM)))
 FROM ?= $(FRESH_SEED)
@@ -15,8 +16,8 @@ PYTHONS ?= $(shell for minor in 11 12 13 14; do \
 
 .PHONY: setup demo test test-all lint types format sim costs soak bench docs build coverage system-packages torture clean
 
-# "make demo" and "make sim" install only the runtime dependencies. The development tools are
-# installed by the first target that needs them.
+# "make demo" installs only the runtime dependencies. The development tools are installed by the
+# first target that needs them.
 setup: .venv/.installed
 .venv/.installed: pyproject.toml constraints.txt scripts/setup
 	@scripts/setup .venv dev
@@ -51,8 +52,10 @@ format: setup
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-sim: $(RUNS)
-	@$(BIN)/kvorum simulate --seeds $(SEEDS) --from $(FROM)
+# Fresh seeds of all workloads, of the accidents and of the API model. See docs/internals/testing.md.
+sim: setup
+	@$(BIN)/python -m tests.support.exploration --from $(FROM) $(if $(SEEDS),--seeds $(SEEDS)) \
+		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(ONLY),--only $(ONLY))
 
 # Rewrites the stored costs of everyday operations, or of those that match the pattern ROWS.
 costs: setup
@@ -61,7 +64,7 @@ costs: setup
 # All features together on compiled nodes, with faults. See docs/internals/testing.md.
 soak: setup
 	@build=$$($(BIN)/python -m scripts.compiled) && \
-		PYTHONPATH=$$build $(BIN)/python -m tests.support.soak --minutes $(MINUTES)
+		PYTHONPATH=$$build $(BIN)/python -m tests.support.soak --minutes $(or $(MINUTES),60)
 
 # Damages the files of compiled nodes. See docs/internals/testing.md.
 FAULTS ?= 300
@@ -111,6 +114,7 @@ torture: setup
 	KVORUM_REQUIRE=all KVORUM_HYPOTHESIS_PROFILE=long KVORUM_FIRST_SEED=$(FROM) \
 		$(BIN)/python -m scripts.stages --all
 	$(BIN)/kvorum simulate --seeds 20000 --from $(FROM)
+	$(BIN)/python -m tests.support.exploration --seeds 5000 --from $(FROM)
 
 clean:
 	rm -rf .venv build dist site .mypy_cache .pytest_cache .ruff_cache .hypothesis
