@@ -1,6 +1,9 @@
 """The stages of the test suite, sorted by what they need. ``stages.py`` runs them.
 
 Each test belongs to one stage. Only the golden frames and traces run on both builds.
+
+CI runs every kind of simulation. It leaves to ``make test-all`` only repetitions, and tests that
+depend on real time. ``tests/tidy/test_stages.py`` has the reason for each file that CI omits.
 """
 
 from dataclasses import dataclass
@@ -48,6 +51,10 @@ IN_PROCESS = ("unit", "property", "golden", "scripts", "tidy", "portable")
 ON_CLUSTERS = ("cluster", "conformance")
 INSTALLATION = "compiled/test_installed.py"
 SEEDS = ("simulation/test_seeds.py", "simulation/api/test_programs.py")
+OTHER_PYTHONS = "compiled/test_other_pythons.py"
+# The tests that run a benchmark on real processes for a period of real time.
+_TIMED = "benchmarks_run everyday large_figures latency_figures ordinary_rates peers slow_disk"
+BENCHMARK_RUNS = tuple(f"benchmarks/test_{one}.py" for one in f"{_TIMED} slow_link_figures".split())
 SMOKE = "cluster/test_smoke.py"
 TYPECHECK = ("python", "-m", "scripts.typecheck")
 
@@ -121,6 +128,7 @@ STAGES = (
     ),
     Stage(
         "machine-costs",
+        Tier.CI,
         commands=(("python", "-m", "tests.costs", "--machines"),),
         compiled=True,
         background=True,
@@ -129,6 +137,7 @@ STAGES = (
     # These tests patch mistakes into the code, which requires pure Python.
     Stage(
         "scenarios",
+        Tier.CI,
         folders=("simulation",),
         ignored=SEEDS,
         marks="long",
@@ -147,14 +156,29 @@ STAGES = (
         compiled=True,
     ),
     Stage(
-        "benchmarks",
+        "figures",
+        Tier.CI,
         folders=("benchmarks",),
+        ignored=BENCHMARK_RUNS,
+        marks="not pure",
+        compiled=True,
+    ),
+    Stage(
+        "benchmarks",
+        folders=BENCHMARK_RUNS,
         marks="not pure",
         pytest_options=ALL_CORES,
         compiled=True,
     ),
     # These tests choose a build for each process that they start.
-    Stage("compiled", folders=("compiled",), ignored=(INSTALLATION,), pytest_options=BY_FILE),
+    Stage(
+        "compiled",
+        Tier.CI,
+        folders=("compiled",),
+        ignored=(INSTALLATION, OTHER_PYTHONS),
+        pytest_options=BY_FILE,
+    ),
+    Stage("other-pythons", folders=(OTHER_PYTHONS,)),
     # These tests mostly wait, so they run side by side on one control plane.
     Stage(
         "kubernetes",

@@ -20,7 +20,7 @@ jobs:
           - scenarios
           - install golden cluster compatibility docs
           - processes
-          - drill benchmarks compiled
+          - drill figures benchmarks compiled other-pythons
           - seeds all-seeds costs machine-costs
           - kubernetes
     runs-on: ubuntu-24.04

@@ -14,7 +14,7 @@ SCENARIOS = Path(__file__).parents[1] / "simulation"
 NAMED_SEED = re.compile(r"\b(?:Cluster|Plan)\(.*?\s*\bseed=(?!1\b)\d|SEED = \d")
 # The files that may name a seed, with their reasons. That other seeds fail is not a reason: fix the
 # product or the test, or declare a known fault in ``simulator/exemptions.py``.
-ALLOWED = {"simulator/test_plans.py": "checks that a plan file stores the seed"}
+ALLOWED = {"simulator/test_plans.py": "tests how plans store seeds"}
 
 
 @pytest.mark.parametrize(
