@@ -33,14 +33,14 @@ def draw_member(draw: st.DrawFn, member_id: int, zones: str, hosts: list[str]) -
 
 
 @st.composite
-def changes(draw: st.DrawFn) -> MembershipChange:
+def changes(draw: st.DrawFn, by_machine: bool = True) -> MembershipChange:
     """Generate a cluster and simultaneous joins, leaves, zone changes and weight changes."""
     n, count = draw(st.integers(1, 4)), draw(st.integers(1, 8))
     zones = draw(st.sampled_from(["v", "vw", "vwxyz"]))
     hosts = draw(st.sampled_from([["localhost"], list("abc"), list("abcdef")]))
     members = [draw_member(draw, member_id, zones, hosts) for member_id in range(1, count + 1)]
     empty = [PartitionPlacement(())] * (1 << draw(st.integers(0, 6)))
-    present = rebalance(members, n, empty)
+    present = rebalance(members, n, empty, by_machine=by_machine)
     new_members = [
         draw_member(draw, member.id, zones, hosts) if draw(st.booleans()) else member
         for member in members
@@ -73,6 +73,25 @@ def test_rebalancing_plan_is_valid_and_planning_again_changes_nothing(
         assert len({machine_of[node] for node in listed}) >= min(
             len(listed) - bool(fallbacks), machines
         )
+
+
+@pytest.mark.long
+@settings(max_examples=300)
+@given(changes(by_machine=False))
+def test_plan_before_the_spread_keeps_each_partition_on_as_many_machines(
+    change: MembershipChange,
+) -> None:
+    members, n, gone = change.members, change.n, change.gone
+    planned = rebalance(members, n, change.present, gone, by_machine=False)
+    assert check_plan(members, n, change.present, planned, gone, by_machine=False) is None
+    # Shares that are out of reach are rounded differently the second time, but then they stay.
+    second = rebalance(members, n, planned, gone, by_machine=False)
+    assert rebalance(members, n, second, gone, by_machine=False) == second
+    machine_of = failure_domains(members)
+    machines = len({machine_of[one.id] for one in members if one.id not in gone})
+    for before, after in zip(change.present, planned, strict=True):
+        spanned = len({machine_of[owner] for owner in before.owners})
+        assert len({machine_of[owner] for owner in after.owners}) >= min(spanned, machines)
 
 
 @pytest.mark.long

@@ -264,12 +264,6 @@ class Exemption(Enum):
     STATUS_WITHOUT_TABLES = KnownFault("status omits tables if it asks a node with a new disk")
     # In the API model, items that a batch leaves unprocessed in the first second of a table.
     UNPROCESSED_IN_NEW_TABLE = KnownFault("a DynamoDB table is active before all nodes know it")
-    # A partition of an older placement that is on fewer machines than it was at the start.
-    JOIN_BEFORE_SPREAD = KnownFault(
-        "a join or a leave before `kvorum spread` can put more replicas on one machine",
-        "concepts.md#machines-and-zones",
-        "could otherwise put even more replicas on one machine",
-    )
     # Up to a quarter more records than two regions need, if both have written the same keys.
     RESENT_CONFLICTS = KnownFault(
         "after a network partition, some conflicting records cross between regions twice"

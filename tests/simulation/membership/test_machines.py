@@ -12,12 +12,13 @@ from kvorum.config import NodeConfig
 from kvorum.features.rebalancing import transitions
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions
+from kvorum.model.placement.span_floor import SpanFloor
 from kvorum.model.quorum import Durability
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan, run_seed
-from kvorum.simulator.simulation import World
+from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
@@ -43,12 +44,14 @@ def test_guarantees_hold_when_machines_fail() -> None:
 # Deliberate mistakes.
 
 
-def test_loss_of_a_machine_with_all_replicas_of_an_older_placement_is_excused() -> None:
-    """A join moves the last other replica to that machine, because nobody has run ``spread``."""
+@pytest.mark.pure
+def test_join_before_the_spread_moves_no_partition_to_fewer_machines(monkeypatch: Patch) -> None:
+    """The join would otherwise move a partition's last other replica to the machine with two."""
     assert draw_machines(93000002).placed_by_node
-    result = run_seed(93000002, draw_machines)
-    assert not result.failures
-    assert result.exemptions["join_before_spread"]
+    assert not run_seed(93000002, draw_machines).failures
+    monkeypatch.setattr(SpanFloor, "excluded", lambda *_: [])
+    monkeypatch.setattr(SpanFloor, "is_kept", lambda *_: True)
+    assert "crowded" in map(checker_of, run_seed(93000002, draw_machines).failures)
 
 
 @pytest.mark.long

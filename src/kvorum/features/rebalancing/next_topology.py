@@ -36,7 +36,7 @@ from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import is_spread_noted, plans_by_machine
-from kvorum.model.placement.rebalance import PartitionPlacement, on_separate_machines, rebalance
+from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import PlanInvalid, check_plan
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import Task, take_steps
@@ -120,8 +120,7 @@ class Targets:
         copies = [(*entry.owners, *entry.others, *entry.keepers) for entry in entries]
         gone = gone_members(topology, dead, self.inputs.down)
         placed = rebalance(topology.members, topology.n, present, gone, copies, self._by_machine)
-        members = topology.members if self._by_machine else on_separate_machines(topology.members)
-        refused = check_plan(members, topology.n, present, placed, gone)
+        refused = check_plan(topology.members, topology.n, present, placed, gone, self._by_machine)
         self.refused = self.refused or refused
         return present if refused else placed
 

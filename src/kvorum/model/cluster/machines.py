@@ -8,6 +8,12 @@ text and never resolved, because every node must reach the same result.
 - A Kubernetes pod has its own host name, and is therefore a machine of its own.
 - If all nodes share one other host, they are one machine. No placement survives the loss of that
   machine, so the safety rules count its nodes instead (``failure_domains``).
+
+**A rule that relies on several nodes not failing together must count machines.** Such rules are
+quorums, and any decision that takes another node's word for something, because the nodes of a
+machine are cut off, lose their disks and are rolled back together. They use ``FailureDomains``,
+which a node finds in ``Ring.machines``. A rule about work, such as the number of connections,
+counts nodes. ``tests/tidy/test_member_counts.py`` lists every place that counts members instead.
 """
 
 import re
@@ -138,6 +144,39 @@ def count_sharing_a_machine(members: Sequence[Member], groups: Iterable[Sequence
     if len(set(keys.values())) == len(keys):
         return 0
     return sum(len({keys[member] for member in group}) < len(group) for group in groups)
+
+
+class FailureDomains:
+    """Counts members as the safety rules do: those of one machine once (``failure_domains``).
+
+    A member that is not in the topology counts by itself.
+    """
+
+    def __init__(self, members: Sequence[Member]) -> None:
+        self.members = members
+        self.by_member = failure_domains(members)
+        self.total = len(set(self.by_member.values()))
+        self.are_shared = self.total < len(self.by_member)
+
+    def of(self, member: int) -> int:
+        """Return a number that is equal for the members of one machine."""
+        return self.by_member.get(member, member)
+
+    def count(self, members: Iterable[int]) -> int:
+        """Return the number of machines on which these members run."""
+        return len({self.of(member) for member in members})
+
+    def are_apart(self, member: int, other: int) -> bool:
+        """Return whether two members fail independently, so that one can vouch for the other."""
+        return self.of(member) != self.of(other)
+
+    def spanned_by(self, owners: Sequence[int], others: Sequence[int] = ()) -> int:
+        """Return how many machines a partition's owners span. No quorum needs more than that.
+
+        While the partition moves, ``others`` are its next or previous owners, and the lower of the
+        two numbers applies.
+        """
+        return min(self.count(owners), self.count(others or owners))
 
 
 def zones_by_member(members: Sequence[Member]) -> dict[int, str]:

@@ -8,6 +8,7 @@ In a cluster with several regions, a ring describes the local region. Only the m
 part of the class take remote regions into account.
 """
 
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import entries_of, holders, view_of, working_region
 from kvorum.model.cluster.topology import (
     FOUNDING_FORMAT,
@@ -32,6 +33,7 @@ class Ring:
         "_epochs",
         "_fallbacks",
         "_keepers",
+        "_machines",
         "_me",
         "_members",
         "_owners",
@@ -57,6 +59,7 @@ class Ring:
         If ``me`` is 0, the ring describes the first region.
         """
         self._me = me
+        self._machines: FailureDomains | None = None
         self.cluster_id = topology.cluster_id
         self.hash_key = topology.hash_key
         self.n = topology.n
@@ -96,6 +99,8 @@ class Ring:
 
     def _set_topology(self, topology: Topology) -> None:
         self.topology = topology
+        if self._machines is not None and self._machines.members != topology.members:
+            self._machines = None
         self.region = working_region(topology, self._me)
         # The assignments of the local region, in ring order.
         self.entries = entries_of(topology, self.region)
@@ -212,6 +217,13 @@ class Ring:
         if self._view is None:
             self._view = view_of(self.topology, self.region)
         return self._view
+
+    @property
+    def machines(self) -> FailureDomains:
+        """Which members of all regions fail together."""
+        if self._machines is None:
+            self._machines = FailureDomains(self.topology.members)
+        return self._machines
 
     # Lookups that take remote regions into account.
 

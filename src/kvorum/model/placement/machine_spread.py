@@ -3,7 +3,7 @@
 Releases up to 0.4.0 placed replicas without regard to machines. Correcting such a placement can
 move most of the data, which must not start merely because nodes were upgraded. A cluster in which
 owners share a machine needlessly therefore keeps planning as those releases did, until an operator
-runs ``kvorum spread``.
+runs ``kvorum spread``. Its plans only avoid making matters worse (``span_floor.py``).
 
 That command leaves a note in the topology's history, which older nodes preserve. So does any
 membership change that makes a correct placement improvable, such as the join of a third machine.

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.member import Member
 from kvorum.model.placement.fallbacks import FIXED_POINT_ONE, FallbackPlanner
+from kvorum.model.placement.span_floor import SpanFloor
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares, hash_pair
 
 LISTED_FALLBACKS: Final = 3  # The number of fallback nodes of each partition.
@@ -57,7 +58,8 @@ def rebalance(
     ``present`` must contain the destination of the move. ``copies`` may list, for each partition,
     other members that still have its data. They are preferred as new owners, because no data has to
     be transferred to them. Without ``by_machine``, only the fallback nodes are spread over machines
-    (see ``machine_spread.py``).
+    (see ``machine_spread.py``). The owners then stay on as many machines as they are, even if that
+    leaves some members without their fair shares.
     """
     machine_of = failure_domains(_staying(members, gone))
     staying = _staying(members if by_machine else on_separate_machines(members), gone)
@@ -69,8 +71,15 @@ def rebalance(
         [index[member_id] for member_id in member_list if member_id in index]
         for member_list in copies
     ]
-    planner = _OwnerPlanner(staying, n, owners, previous_holders)
+    floor = None if by_machine else SpanFloor(members, ids, n, [one.owners for one in present])
+    planner = _OwnerPlanner(staying, n, owners, previous_holders, floor)
     planner.move()
+    if floor is not None and not all(
+        floor.is_kept(number, [ids[owner] for owner in planned])
+        for number, planned in enumerate(planner.owners)
+    ):
+        # The zones demand two owners on one machine, which only a plan by machine can avoid.
+        return rebalance(members, n, present, gone, copies)
     # Skip this step for a new cluster, whose first owners are balanced by ``first_placement``.
     if present[0].owners:
         _balance_first_owners(planner.owners, planner.targets)
@@ -202,8 +211,14 @@ class _OwnerPlanner:
     """Reassigns owners until every member has its share. Members are represented by indexes."""
 
     def __init__(
-        self, members: Sequence[Member], n: int, owners: list[list[int]], copies: list[list[int]]
+        self,
+        members: Sequence[Member],
+        n: int,
+        owners: list[list[int]],
+        copies: list[list[int]],
+        floor: SpanFloor | None,
     ) -> None:
+        self._floor = floor
         # The extra element, at index -1, counts the replicas of members that are leaving or lost.
         replica_counts = [0] * (len(members) + 1)
         for partition_owners in owners:
@@ -288,7 +303,7 @@ class _OwnerPlanner:
         owners = self.owners[partition]
         chosen = [owner for owner in owners if owner >= 0]
         while len(chosen) < self._wanted:
-            receiver = self._pick_urgent_receiver(chosen, remaining)
+            receiver = self._pick_urgent_receiver(partition, chosen, remaining)
             if receiver < 0:
                 receiver = self._pick_receiver(partition, chosen, len(chosen))
             if receiver < 0:
@@ -302,14 +317,21 @@ class _OwnerPlanner:
         while -1 in owners:
             owners.remove(-1)
 
-    def _pick_urgent_receiver(self, others: list[int], remaining: int) -> int:
+    def _excluded(self, partition: int, others: list[int]) -> list[int]:
+        """Return the members that may not join ``others``, whichever zones are open."""
+        excluded = self.rule.excluded(others)
+        if self._floor is None:
+            return excluded
+        return excluded + self._floor.excluded(partition, others)
+
+    def _pick_urgent_receiver(self, partition: int, others: list[int], remaining: int) -> int:
         """Return a member that must become an owner of this partition, or -1 if there is none.
 
         A member must join the owners ``others`` if the member or its zone could not reach its fair
         share without this partition. Only zones and members with large shares are checked, because
         those with small shares rarely get into this situation.
         """
-        closed, excluded = self.rule.closed(others), self.rule.excluded(others)
+        closed, excluded = self.rule.closed(others), self._excluded(partition, others)
         for zone in self._large_zones:
             if self._zone_lacking[zone] >= remaining and zone not in closed:
                 for member in _rotated(
@@ -374,7 +396,7 @@ class _OwnerPlanner:
         """
         zone_of, lacking, zone_lacking = self.rule.zone_of, self.lacking, self._zone_lacking
         must_stay_in_zone = source_zone >= 0 and zone_lacking[source_zone] >= 0
-        closed, excluded = self.rule.closed(others), self.rule.excluded(others)
+        closed, excluded = self.rule.closed(others), self._excluded(partition, others)
 
         def is_open(zone: int) -> bool:
             return zone == source_zone or (
@@ -413,12 +435,14 @@ class _OwnerPlanner:
         This is the last resort, so the member may already have its full share.
         """
         closed, excluded = self.rule.closed(others), self.rule.excluded(others)
+        allowed = [
+            member
+            for member, zone in enumerate(self.rule.zone_of)
+            if zone not in closed and member not in excluded
+        ]
+        crowding = self._excluded(partition, others)
         return min(
-            [
-                member
-                for member, zone in enumerate(self.rule.zone_of)
-                if zone not in closed and member not in excluded
-            ],
+            [member for member in allowed if member not in crowding] or allowed,
             key=lambda member: (-self.lacking[member], hash_pair(partition, member)),
         )
 
@@ -456,7 +480,7 @@ class _OwnerPlanner:
         for donor in queue:  # Breadth-first search: the queue grows during the iteration.
             for partition in self._owned[donor]:
                 others = [owner for owner in self.owners[partition] if owner != donor]
-                closed, excluded = self.rule.closed(others), self.rule.excluded(others)
+                closed, excluded = self.rule.closed(others), self._excluded(partition, others)
                 zones = [zone for zone in self._underfilled_zones if zone not in closed]
                 receiver = self._next_underfilled(donor, excluded, zones)
                 if receiver >= 0:

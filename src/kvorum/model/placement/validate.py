@@ -3,7 +3,13 @@
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
-from kvorum.model.placement.rebalance import LISTED_FALLBACKS, PartitionPlacement, least_moves
+from kvorum.model.placement.rebalance import (
+    LISTED_FALLBACKS,
+    PartitionPlacement,
+    least_moves,
+    on_separate_machines,
+)
+from kvorum.model.placement.span_floor import SpanFloor
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares
 
 if TYPE_CHECKING:
@@ -20,12 +26,18 @@ def check_plan(
     present: Sequence[PartitionPlacement],
     planned: Sequence[PartitionPlacement],
     gone: Collection[int] = (),
+    by_machine: bool = True,
 ) -> PlanInvalid | None:
     """Return an error for the first rule that a plan breaks, or None if it is valid.
 
     ``planned`` is the result of ``rebalance``, and the other arguments are the same as for that
     call.
     """
+    if not by_machine and check_plan(members, n, present, planned, gone) is None:
+        return None  # A plan by machine is the planner's last resort.
+    ids = [member.id for member in members if member.id not in gone]
+    floor = SpanFloor(members, ids, n, [placed.owners for placed in present])
+    members = members if by_machine else on_separate_machines(members)
     staying = [member for member in members if member.id not in gone]
     owner_count = min(n, len(staying))
     if len(planned) != len(present):
@@ -43,6 +55,8 @@ def check_plan(
         owners = [index[owner] for owner in after.owners if owner in index]
         if not error and rule.crowded(owners):
             error = PlanInvalid("its owners span fewer zones or machines than they could")
+        if not error and not floor.is_kept(partition, after.owners):
+            error = PlanInvalid("its owners would span fewer machines than they do now")
         if error:
             return PlanInvalid(f"partition {partition}: {error}")
         for owner in owners:
@@ -52,7 +66,8 @@ def check_plan(
         forced += owner_count - len(remaining_owners) + len(rule.crowded(remaining_owners))
     fair = fair_shares(staying, n, len(present), replica_counts)
     for member, count, share in zip(staying, replica_counts, fair, strict=True):
-        if abs(count - share) > 1:
+        # The shares of a plan that disregards machines may be out of reach (``span_floor.py``).
+        if abs(count - share) > 1 and by_machine:
             return PlanInvalid(
                 f"{member.name} would own {count} partitions, but its fair share is {share}"
             )

@@ -746,8 +746,6 @@ class InvariantChecker:
             and any(member in one.partitions[partition].owners for one in topologies)
             and all(world.all_machines[owner].damage_to(key, copy.taken_at) for owner in owners)
         )
-        if is_lost and world.servers.was_crowded_by_a_move(partition):
-            return Exemption.JOIN_BEFORE_SPREAD
         return Exemption.LOST_REPLICAS.when(is_lost)
 
     def was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from kvorum.client.results import Stored
 from kvorum.features.rebalancing.transitions import VOTERS
-from kvorum.model.cluster.topology import Topology
+from kvorum.model.cluster.topology import PartitionEntry, Topology
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.exemptions import Exemption
@@ -58,10 +58,6 @@ class MachineChecker:
         """Return the number of machines that the owners of every partition must always span."""
         return min(self._world.plan.n, *map(self._available, self._world.topologies_seen.values()))
 
-    def _spanned_at_first(self, partition: int) -> int:
-        first = min(self._world.topologies_seen.values(), key=lambda topology: topology.epoch)
-        return self._spanned(first, first.partitions[partition].owners)
-
     def _spanned_at_all_times(self, partition: int) -> int:
         return min(
             self._spanned(topology, owners)
@@ -73,11 +69,10 @@ class MachineChecker:
             if owners
         )
 
-    def was_crowded_by_a_move(self, partition: int) -> bool:
-        """Return whether a move has needlessly put an older placement on even fewer machines."""
-        return self._world.plan.placed_by_node and self._spanned_at_all_times(partition) < min(
-            self._spanned_at_first(partition), self._promised()
-        )
+    def _is_narrowed(self, topology: Topology, entry: PartitionEntry) -> bool:
+        """Return whether a partition is needlessly moving to fewer machines."""
+        before = min(self._spanned(topology, entry.owners), self._promised())
+        return bool(entry.next_owners) and self._spanned(topology, entry.next_owners) < before
 
     def _judge(self, write: Write, is_violated: Callable[[int], bool], text: str) -> None:
         """Check a rule that depends on the number of machines which a key's owners span."""
@@ -89,8 +84,6 @@ class MachineChecker:
         partition = world.ring.partition_of_engine_key(write.key)
         if is_violated(self._spanned_at_all_times(partition)):
             world.fail(text)
-        elif is_violated(min(promised, self._spanned_at_first(partition))):
-            world.exemptions.use(Exemption.JOIN_BEFORE_SPREAD, write.name)
         elif is_violated(promised):
             world.exemptions.use(Exemption.OLDER_PLACEMENT, write.name)
 
@@ -137,8 +130,8 @@ class MachineChecker:
         for partition, text in self._crowded(topology, self._promised()):
             if not world.plan.placed_by_node:
                 world.fail(f"crowded: {text} in epoch {topology.epoch}")
-            elif self.was_crowded_by_a_move(partition):
-                world.exemptions.use(Exemption.JOIN_BEFORE_SPREAD)
+            elif self._is_narrowed(topology, topology.partitions[partition]):
+                world.fail(f"crowded: {text} after a move in epoch {topology.epoch}")
             else:
                 world.exemptions.use(Exemption.OLDER_PLACEMENT)
 
