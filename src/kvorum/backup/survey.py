@@ -2,7 +2,8 @@
 
 A write was acknowledged by ``w`` nodes of one region. These can be owners, fallback nodes, or nodes
 that were owners before the partition moved. A backup therefore has every acknowledged write if, in
-every region, fewer than ``w`` of all these nodes remain unread.
+every region, fewer than ``w`` of all these nodes remain unread. The nodes of one machine count
+only once, as they did for the write (``vouching.py``).
 """
 
 import zlib
@@ -11,12 +12,14 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvorum.backup.catalog import Catalog
+from kvorum.backup.vouching import Vouching
 from kvorum.client.ops.control_requests import (
     ControlRequest,
     make_topology_request,
 )
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, Overloaded
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import entries_of, holders
 from kvorum.model.cluster.topology import FOUNDING_FORMAT, PartitionEntry, Topology
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
@@ -39,7 +42,9 @@ class Survey:
     """The nodes' reports about one partition, from one round of requests."""
 
     entries: dict[str, PartitionEntry]  # The partition's nodes in each region.
+    machines: FailureDomains
     min_w: int = 1
+    vouched: frozenset[int] = frozenset()
     # The packed hashes of all leaves, for each current or former owner that has responded.
     hashes: dict[int, bytes] = field(default_factory=dict)
     caught_up: set[int] = field(default_factory=set)
@@ -55,8 +60,14 @@ class Survey:
         return [
             region
             for region, entry in self.entries.items()
-            if len(_unread(entry, records_read, hints_read)) >= min(self.min_w, len(entry.owners))
+            if self._may_be_quorum(entry, _unread(entry, records_read, hints_read))
         ]
+
+    def _may_be_quorum(self, entry: PartitionEntry, members: set[int]) -> bool:
+        if len(members) < min(self.min_w, len(entry.owners)):
+            return False
+        needed = min(self.min_w, self.machines.spanned_by(entry.owners, entry.others))
+        return self.machines.count(members) >= needed or not members <= self.vouched
 
     def unread(self, records_read: set[int], hints_read: set[int]) -> set[int]:
         """Return the members of all regions that may have a write that was not read."""
@@ -105,6 +116,10 @@ class Surveyor:
         self._skip_until: dict[int, int] = {}
         self._topology: Topology | None = None
         self._entries: dict[str, list[PartitionEntry]] = {}
+        self._machines = FailureDomains(())
+        # It lasts for the whole backup, because a node may hand over its older writes only after
+        # the other nodes' records were read.
+        self._vouching = Vouching()
 
     @property
     def region(self) -> str:
@@ -162,7 +177,7 @@ class Surveyor:
 
     def _survey_once(self, partitions: Iterable[int], awaited: set[str]) -> dict[int, Survey]:
         """Send one round of requests. Unresponsive members are asked only in awaited regions."""
-        surveys = {partition: Survey(self._entries_of(partition)) for partition in partitions}
+        surveys = {partition: self._new_survey(partition) for partition in partitions}
         wanted: dict[int, list[int]] = {}
         for partition, survey in surveys.items():
             for region, entry in survey.entries.items():
@@ -171,9 +186,10 @@ class Surveyor:
                         wanted.setdefault(member, []).append(partition)
         for member, response in self._query(wanted, wanted.keys() - self.catalog.members).items():
             self._add_response(surveys, member, response)
-        min_w = self.catalog.min_w
+            self._vouching.add(response.counts_machines)
+        min_w, vouched = self.catalog.min_w, self._vouching.members
         for survey in surveys.values():
-            survey.min_w = min_w
+            survey.min_w, survey.vouched = min_w, vouched
         return surveys
 
     def _add_response(
@@ -197,11 +213,13 @@ class Surveyor:
         for partition in response.without_hints:
             surveys[partition].without_hints.add(member)
 
-    def _entries_of(self, partition: int) -> dict[str, PartitionEntry]:
+    def _new_survey(self, partition: int) -> Survey:
         topology = self._client.topology
         if topology is not self._topology:
             self._topology, self._entries = topology, assignments_of(topology)
-        return {region: entries[partition] for region, entries in self._entries.items()}
+            self._machines = FailureDomains(topology.members)
+        entries = {region: entries[partition] for region, entries in self._entries.items()}
+        return Survey(entries, self._machines)
 
     def refresh_catalog(self) -> None:
         """Ask all responsive members for their tables again."""

@@ -41,6 +41,12 @@ def is_supported_node(greeting: Hello | Welcome) -> bool:
     return has_fields and not greeting.software.startswith(("kvorum 0.2.", "kvorum 0.3.0.dev"))
 
 
+def counts_machines(hello: Hello) -> bool:
+    """Return whether the node that sent a ``Hello`` requires its puts to reach several machines."""
+    # Text as a code: release 0.5.0 began to do so, but its handshake has no flag for it.
+    return not hello.software.startswith(("kvorum 0.3.", "kvorum 0.4.", "kvorum 0.5.0.dev"))
+
+
 def has_tag(bitmap: bytes, kind: type[Message]) -> bool:
     """Return whether ``Welcome.handles`` includes a type of message."""
     return bool(int.from_bytes(bitmap, "little") >> _tag_of(kind) & 1)

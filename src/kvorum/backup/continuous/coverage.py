@@ -16,6 +16,9 @@ have ended and the service has made a new base. Planned work makes no node missi
   current owners have applied theirs. A poll makes leaders send their commit indexes, and starts
   overdue elections. If the owners change during a poll, it asks the nodes again.
 
+**Machines.** Rule 5 counts the missing nodes of one machine once, because the quorums do
+(``machine_history.py``).
+
 The WAL's deletes are ignored, because they mean moving or reaping: a client's delete stores a
 tombstone.
 
@@ -34,9 +37,11 @@ from msgspec.structs import replace
 from kvorum.backup.continuous import rules
 from kvorum.backup.continuous.follower import Poll
 from kvorum.backup.continuous.log_file import Base, BaseId, Verdict
+from kvorum.backup.continuous.machine_history import MachineHistory
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.survey import assignments_of
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, next_member_id
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import entries_of, holders, primary_region_of, region_name
 from kvorum.model.cluster.topology import PartitionEntry, Topology
 from kvorum.model.cluster.topology_history import last_state
@@ -80,6 +85,12 @@ def observe(base: Base, poll: Poll, previous: Poll | None = None) -> None:
             name, region = base.members[member]
             if region in topology.regions and last_state(topology, name) == "leaving":
                 base.left_by[member] = topology.epoch
+        machines = FailureDomains(topology.members)
+        if machines.are_shared or base.machines is not None:
+            base.machines = base.machines or MachineHistory()
+            base.machines.on_topology(topology, machines)
+    if base.machines is not None:
+        base.machines.on_poll(topology, poll.vouched)
     base.started_after.update(each for each in poll.started_after if each[0] >= base.next_member)
     quorums = list(poll.lowest_w.items())
     if previous is None:
@@ -97,7 +108,8 @@ def can_improve(base: Base, poll: Poll) -> bool:
     if base.epoch != poll.topology.epoch:
         # While partitions move, a new base would soon be outdated, and helps only after failures.
         missing = _missing_members(base, poll)
-        if not _is_moving(poll.topology) or len(missing) > 1:
+        failures = len(missing) if base.machines is None else base.machines.count(missing)
+        if not _is_moving(poll.topology) or failures > 1:
             return True
     return any(
         member in base.unread or not rules.is_present(member, base, poll) for member in poll.answers
@@ -118,6 +130,7 @@ class _Replicas(NamedTuple):
     """The nodes of one region that may have acknowledged a write to one partition."""
 
     partition: int
+    region: str
     owners: int  # The number of owners, which limits the quorums.
     holders: set[int]
     voters: set[int]  # The members of the Raft group. Empty outside the primary region.
@@ -182,6 +195,10 @@ class Coverage:
         # A missing node may be the only one that knows the settings of some table.
         blamed: set[int] = set(missing) if poll.lacks_settings or not quorums else set()
         short: set[int] = set()
+        machines = base.machines or MachineHistory()
+        # The history may already include later polls, so it decides only for removed members.
+        removed = set(machines.vouched).difference(member.id for member in poll.topology.members)
+        vouched = poll.vouched | removed
         for replicas in self._replicas(base, poll.topology):
             number = replicas.partition
             lacking = missing.keys() | {each for each in unread if number in unread[each]}
@@ -192,9 +209,14 @@ class Coverage:
                     size = replicas.owners // 2 + 1
                     if len(absent) >= size and _owners_suffice(poll, number, lacking | unapplied):
                         absent &= lacking
+                    is_covered = rules.has_quorum(machines.most_owners_among(absent), size)
                 else:
                     absent, size = replicas.holders & lacking, min(quorum, replicas.owners)
-                if not rules.has_quorum(len(absent), size):
+                    spanned = min(size, machines.fewest.get(replicas.region, 0))
+                    is_covered = rules.has_quorum(len(absent), size) or (
+                        absent <= vouched and rules.has_quorum(machines.count(absent), spanned)
+                    )
+                if not is_covered:
                     failed.add(quorum)
                     blamed |= absent
                     short.add(number)
@@ -226,9 +248,8 @@ class Coverage:
                 for number, entry in enumerate(entries):
                     voters = {*entry.owners, *entry.others, *entry.keepers}
                     owners = min(len(entry.owners), len(entry.others or entry.owners))
-                    yield _Replicas(
-                        number, owners, {*holders(entry)}, voters if region == primary else set()
-                    )
+                    voters = voters if region == primary else set()
+                    yield _Replicas(number, region, owners, {*holders(entry)}, voters)
             return
         # Polls do not see every version of the topology, so any member of a region may have been
         # assigned to any partition. A member that no poll has seen may have been in any region.
@@ -238,8 +259,9 @@ class Coverage:
         for region in sorted(regions):
             members = unseen | {each for each in base.members if base.members[each][1] == region}
             voters = members if has_moved or region == primary else set()
+            owners = base.fewest_owners.get(region, 1)
             for number in range(topology.ring_size):
-                yield _Replicas(number, base.fewest_owners.get(region, 1), members, voters)
+                yield _Replicas(number, region, owners, members, voters)
 
 
 def _owners_suffice(poll: Poll, partition: int, unusable: set[int]) -> bool:

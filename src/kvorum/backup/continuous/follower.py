@@ -18,8 +18,10 @@ from kvorum.backup.continuous.newcomers import Newcomers
 from kvorum.backup.continuous.node_requests import cause_of, reconnect_now, request_to
 from kvorum.backup.continuous.periods import GapCause, microseconds_of
 from kvorum.backup.repository import Clock
+from kvorum.backup.vouching import Vouching
 from kvorum.client.ops.control_requests import ControlRequest, make_topology_request
 from kvorum.client.sync_client import Client
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.topology import Topology
 from kvorum.storage.wal_replay import WalCorrupt
 from kvorum.wire.messages import DiskMark
@@ -33,7 +35,7 @@ from kvorum.wire.messages.backup_log import (
 )
 from kvorum.wire.messages.users import UserAnswer, UserList
 
-# How long a poll waits for the logs of its nodes, and for a single log that it can do without.
+# How long a poll waits for the logs of its nodes, and for one machine that it can do without.
 BACKLOG_TIMEOUT_US: Final = 60_000_000
 STRAGGLER_TIMEOUT_US: Final = 2_000_000
 # After a request for frames has failed, the next one gets this timeout.
@@ -60,6 +62,7 @@ class Poll(NamedTuple):
     started_after: tuple[tuple[int, int], ...] = ()  # See ``Base``.
     # The responses of all members, including those whose logs could not be fetched.
     responses: tuple[tuple[int, LogAnswer], ...] = ()
+    vouched: frozenset[int] = frozenset()  # See ``backup/vouching.py``.
 
 
 # All batches of a poll, then the poll itself, then the batches of the next poll, and so on.
@@ -136,6 +139,7 @@ class LogFollower:
         self._slow: set[int] = set()  # The members whose last request for frames has failed.
         self._stragglers: list[int] = []  # The members that the last poll did not wait for.
         self._completed_at = 0
+        self._last_responses: list[tuple[int, LogAnswer]] = []
 
     def resume(self, checkpoint: Checkpoint) -> None:
         self.next_number = checkpoint.next_point
@@ -295,10 +299,11 @@ class LogFollower:
 
     def _is_overdue(self, poll: _OpenPoll, behind: list[int]) -> bool:
         now = self._client.runtime.now()
-        if len(behind) > 1 or poll.absent or len(poll.answers) <= 2:
+        machines = FailureDomains(poll.topology.members)
+        if machines.count((*behind, *poll.absent)) > 1 or machines.count(poll.answers) <= 2:
             return now - poll.ended_at > BACKLOG_TIMEOUT_US
         # A new straggler is not blamed for the time that the poll has spent in the queue.
-        is_known = behind == self._stragglers
+        is_known = not set(behind).isdisjoint(self._stragglers)
         since = poll.ended_at if is_known else max(poll.ended_at, self._completed_at)
         return now - since > STRAGGLER_TIMEOUT_US
 
@@ -336,6 +341,12 @@ class LogFollower:
                 self._with_catalog.add(member)
             elif member not in self._with_catalog:
                 poll.exclude(member, GapCause.LOG_BROKEN)
+        # The previous poll counts too, so that the logs have the writes which a node handed over
+        # before it was vouched for.
+        vouching = Vouching()
+        for _, response in (*self._last_responses, *poll.responses):
+            vouching.add(response.counts_machines)
+        self._last_responses = poll.responses
         return Poll(
             poll.number,
             # The duration is measured on the monotonic clock, because the wall clock can jump.
@@ -352,4 +363,5 @@ class LogFollower:
             self._newcomers.starting(self.next_number),
             tuple(self._newcomers.started_after.items()),
             tuple(poll.responses),
+            vouching.members,
         )

@@ -36,6 +36,7 @@ import msgspec
 from xxhash import xxh3_128_digest
 
 from kvorum.backup.compression import zstd
+from kvorum.backup.continuous.machine_history import MachineHistory
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.manifest import BackupTable, SavedUsers
 from kvorum.errors import SettingsInvalid
@@ -104,6 +105,7 @@ class Base(msgspec.Struct):
     started_after: dict[int, int] = {}
     # For the members that have left after handing over their data, an epoch that lacks them.
     left_by: dict[int, int] = {}
+    machines: MachineHistory | None = None  # None if each node has had a machine of its own.
 
 
 class Verdict(msgspec.Struct, frozen=True):

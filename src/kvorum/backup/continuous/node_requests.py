@@ -8,6 +8,7 @@ from kvorum.backup.continuous.periods import GapCause, Period
 from kvorum.client.ops.control_requests import Answer, ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, NotAllowed
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import RestorablePeriod
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
@@ -79,10 +80,12 @@ def members_without_log(client: Client) -> list[int]:
 
 
 def are_too_many(topology: Topology, missing: Collection[int]) -> bool:
-    """Return whether some members of one region are as many as the default write quorum."""
+    """Return whether some members of one region may be a quorum of the default table's writes."""
+    machines = FailureDomains(topology.members)
     for region in topology.regions:
         members = {member.id for member in topology.members if member.region == region}
-        if len(members.intersection(missing)) >= min(topology.default_w, len(members)):
+        quorum = min(topology.default_w, machines.count(members))
+        if machines.count(members.intersection(missing)) >= quorum:
             return True
     return False
 

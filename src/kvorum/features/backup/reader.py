@@ -137,6 +137,7 @@ class BackupReader(Task, Feature):
         answer = HashesAnswer(query.request, known, hashes, behind, core.env.wall)
         if query.backup:
             answer.epoch = core.ring.epoch
+            answer.counts_machines = core.rollbacks.older_writes.report()
             answer.is_draining = self._is_draining(query.backup[:BACKUP_ID_BYTES_MAX])
             answer.damaged = sorted(self._damaged(SPACE_RECORDS))
             for number in query.partitions:

@@ -17,7 +17,14 @@ from kvorum.wire.messages.rollbacks import DiskProgress
 # A mark is sent to at most this many peers at a time. In a larger cluster, the peers take turns.
 WITNESSES_PER_INTERVAL: Final = 8
 
-_decode_mark: Final = msgspec.msgpack.Decoder(DiskMark).decode
+
+class _StoredMark(DiskMark):
+    """A mark in the store. Earlier releases ignore the last field, and do not write it."""
+
+    counts_machines: bool = False
+
+
+_decode_mark: Final = msgspec.msgpack.Decoder(_StoredMark).decode
 
 
 def mark_key(member: int) -> bytes:
@@ -31,7 +38,13 @@ class DiskMarks:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         rows = shared.store.scan(SPACE_MARKS, SPACE_MARKS + b"\xff" * 3, 65_536)
-        self._marks = {int.from_bytes(key[-2:], "big"): _decode_mark(mark) for key, mark in rows}
+        self._marks: dict[int, DiskMark] = {}
+        # By member, the flag that came with its last mark (``older_writes.py``).
+        self.counts_machines: dict[int, bool] = {}
+        for key, encoded in rows:
+            member, row = int.from_bytes(key[-2:], "big"), _decode_mark(encoded)
+            self._marks[member] = DiskMark(row.data_id, row.start_count, row.nonce, row.position)
+            self.counts_machines[member] = row.counts_machines
         # The members whose marks are only in memory.
         self._unsaved: dict[int, None] = {}
         # The log position that was last sent to each connected witness.
@@ -41,6 +54,7 @@ class DiskMarks:
         self._news_position = 0
         # The log position up to which ``_news_position`` takes writes into account.
         self._seen_position = 0
+        self._own_flag = False  # The value of ``counts_machines`` that this start announces.
 
     def of(self, member: int) -> DiskMark | None:
         """Return the last mark that a member has sent, or None if it has sent none."""
@@ -49,8 +63,22 @@ class DiskMarks:
     def on_progress(self, member: int, progress: DiskProgress) -> None:
         """Remember a member's mark."""
         self._marks[member] = progress.mark
+        self.counts_machines[member] = progress.counts_machines
         self._unsaved[member] = None
         self._save()
+
+    def set_counts_machines(self, value: bool) -> None:
+        """Change the flag that accompanies this node's marks, and store it for the next start."""
+        if value != self._own_flag:
+            self._own_flag = value
+            self._announced = dict.fromkeys(self._announced, -1)
+            self.on_progress(self._shared.me, DiskProgress(self._own_mark(), value))
+
+    def _own_mark(self) -> DiskMark:
+        store = self._shared.store
+        return DiskMark(
+            store.identity.data_id, store.start_count, store.nonce, store.durable_position
+        )
 
     def on_control_open(self, member: int) -> None:
         """Make a member a witness, now that its earlier mark of this node has been checked."""
@@ -63,12 +91,10 @@ class DiskMarks:
         env, store, announced = self._shared.env, self._shared.store, self._announced
         wanted = min(self._news_position, store.durable_position)
         outdated = sorted((sent, member) for member, sent in announced.items() if sent < wanted)
-        mark = DiskMark(
-            store.identity.data_id, store.start_count, store.nonce, store.durable_position
-        )
+        mark = self._own_mark()
         for _, member in outdated[:WITNESSES_PER_INTERVAL]:
             # Marks must not keep a connection open that exists only on demand.
-            if member not in env.on_demand and env.send(member, DiskProgress(mark)):
+            if member not in env.on_demand and env.send(member, DiskProgress(mark, self._own_flag)):
                 announced[member] = mark.position
             else:
                 del announced[member]
@@ -81,6 +107,11 @@ class DiskMarks:
             self._news_position = store.buffer.essential_position
         if store.writable:
             for member in self._unsaved:
-                store.put(mark_key(member), msgspec.msgpack.encode(self._marks[member]))
+                mark = self._marks[member]
+                if self.counts_machines[member]:
+                    mark = _StoredMark(
+                        mark.data_id, mark.start_count, mark.nonce, mark.position, True
+                    )
+                store.put(mark_key(member), msgspec.msgpack.encode(mark))
             self._unsaved.clear()
         self._seen_position = store.position

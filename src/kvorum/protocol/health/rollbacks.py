@@ -22,6 +22,7 @@ from kvorum.model.keyspace import KEY_ROLLBACK
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.health.disk_marks import DiskMarks
+from kvorum.protocol.health.older_writes import OlderWrites
 from kvorum.storage.identity import EARLIER_NONCES_MAX
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import DiskMark
@@ -43,6 +44,7 @@ class Rollbacks:
     def __init__(self, core: Core) -> None:
         self._core = core
         self.marks = DiskMarks(core)
+        self.older_writes = OlderWrites(core, core.hints, self.marks)
         stored = core.store.get(KEY_ROLLBACK)
         self._state = (
             msgspec.msgpack.decode(stored, type=RollbackState) if stored else RollbackState()
@@ -106,6 +108,7 @@ class Rollbacks:
         if core.store.durable_position < self._state_position:
             # Both steps destroy the evidence of a rollback, which is needed again after a crash.
             return
+        self.older_writes.update()
         self.marks.announce()
         if self.awaited:
             owners = self._other_owners()

@@ -87,6 +87,8 @@ class HashesAnswer(Message, tag=95):
     without_hints: list[int] = []
     catalog: NodeCatalog | None = None
     is_compressed: bool = False  # Whether ``hashes`` is compressed with zlib.
+    # If nodes share machines: ``DiskProgress.counts_machines`` of this node and its peers.
+    counts_machines: dict[int, bool] = {}
 
 
 class CopyQuery(Message, tag=96):

@@ -78,6 +78,7 @@ class LogAnswer(Message, tag=221):
     disk: DiskMark | None = None
     has_lost_disk: bool = False  # Whether the disk has less than ``LogQuery.disk``.
     wants_save: bool = False  # ``LogQuery.wants_save`` was set since this reader's last query.
+    counts_machines: dict[int, bool] = {}  # As in ``HashesAnswer``.
 
 
 class FramesQuery(Message, tag=222):

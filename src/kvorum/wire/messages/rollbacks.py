@@ -7,6 +7,8 @@ class DiskProgress(Message, tag=235):
     """Member to member: reports how much the sender has synced to disk. There is no response."""
 
     mark: DiskMark
+    # Whether the quorums of all writes on the sender have counted machines (``older_writes.py``).
+    counts_machines: bool = False
 
 
 class RollbackClear(Message, tag=236):

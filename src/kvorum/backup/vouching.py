@@ -1,0 +1,25 @@
+"""Decides which missing nodes a backup may count by machine.
+
+A write quorum spans several machines, so a backup can do without all nodes of one machine. That
+does not hold for the writes of older releases (``protocol/health/older_writes.py``). A node is
+*vouched for* if its peers report that it has no such writes. Otherwise each node counts by itself.
+"""
+
+
+class Vouching:
+    """Merges the field ``counts_machines`` of several responses. A doubt always prevails."""
+
+    def __init__(self) -> None:
+        self._confirmed: set[int] = set()
+        self._doubted: set[int] = set()
+        self._has_silent_node = False
+
+    def add(self, report: dict[int, bool]) -> None:
+        # Compatibility with 1149973: it reports nothing, and its puts may be on any missing node.
+        self._has_silent_node |= not report
+        for member, counts_machines in report.items():
+            (self._confirmed if counts_machines else self._doubted).add(member)
+
+    @property
+    def members(self) -> frozenset[int]:
+        return frozenset(() if self._has_silent_node else self._confirmed - self._doubted)
