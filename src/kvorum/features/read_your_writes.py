@@ -23,7 +23,6 @@ from typing import Final
 
 from kvorum.backoff import doubled_pause_us
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadContext, Overloaded, QuorumNotMet, error_of
-from kvorum.model.binary import count_bits
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
 from kvorum.model.request_settings import RequestSettings
 from kvorum.overrides import override
@@ -226,7 +225,7 @@ class ReadYourWritesGet(GetCoordinator):
     @override
     def check_quorum(self) -> None:
         """Keep searching for the client's write if a node fails after the quorum was reached."""
-        if count_bits(self.counted) >= self.r:
+        if self.is_quorum(self.counted):
             self.on_quorum()
         elif not self.answered:
             super().check_quorum()

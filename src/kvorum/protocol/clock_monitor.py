@@ -35,7 +35,6 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.records.hybrid_clock import is_skewed, median_offset
@@ -116,9 +115,6 @@ class PeerClocks:
         self._env = env
         self._ring = ring
         self._me = me
-        # The members' machines, and the epoch of the topology from which they were computed.
-        self._machine_of: dict[int, int] = {}
-        self._machines_epoch = 0
         self._max_clock_skew = max_clock_skew
         self._on_change = on_change
         self._reports: dict[int, _Report] = {}
@@ -169,13 +165,7 @@ class PeerClocks:
 
     def _is_witness(self, member: int) -> bool:
         """Return whether a member is on another machine of this region."""
-        return not self._ring.is_remote(member) and self._machine(member) != self._machine(self._me)
-
-    def _machine(self, member: int) -> int:
-        if self._machines_epoch != self._ring.epoch:
-            self._machines_epoch = self._ring.epoch
-            self._machine_of = failure_domains(self._ring.topology.members)
-        return self._machine_of.get(member, member)
+        return not self._ring.is_remote(member) and self._ring.machines.are_apart(member, self._me)
 
     def _store(self, member: int, report: _Report) -> None:
         """Store a report, and evict the oldest one if there are too many."""
@@ -194,7 +184,7 @@ class PeerClocks:
         """Return the most recently requested reading of each other machine's clock."""
         newest: dict[int, _Report] = {}
         for member, report in self._recent_reports().items():
-            machine = self._machine(member)
+            machine = self._ring.machines.of(member)
             if machine not in newest or newest[machine].asked_at <= report.asked_at:
                 newest[machine] = report
         return list(newest.values())

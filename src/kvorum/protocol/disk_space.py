@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.config import NodeConfig
-from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.disk_sharing import DiskSharing
 from kvorum.protocol.environment import Environment
@@ -47,9 +46,6 @@ class DiskSpace:
         # The level of each member whose disk is full. This node can be one of these members.
         self.full_members: dict[int, int] = {}
         self._valid_until: dict[int, int] = {}
-        # The members' machines, and the epoch of the topology from which they were computed.
-        self._machine_of: dict[int, int] = {}
-        self._machines_epoch = 0
 
     def start(self, data_bytes: Callable[[], int | None]) -> None:
         """Begin to measure. ``data_bytes`` returns the size of all records, if it is known."""
@@ -149,11 +145,9 @@ class DiskSpace:
         """Return whether full disks leave too few machines for a put, each of which counts once."""
         if not any(member in self.full_members for member in members):
             return False
-        if self._machines_epoch != self._ring.epoch:
-            self._machines_epoch = self._ring.epoch
-            self._machine_of = failure_domains(self._ring.topology.members)
-        with_room = {self._machine_of[one] for one in self._below(SpaceLevel.FULL, members)}
-        return len(with_room) < min(w, len({self._machine_of[owner] for owner in owners}))
+        machines = self._ring.machines
+        with_room = machines.count(self._below(SpaceLevel.FULL, members))
+        return with_room < min(w, machines.spanned_by(owners))
 
     def _count_below(self, level: int, members: tuple[int, ...]) -> int:
         return len(self._below(level, members))

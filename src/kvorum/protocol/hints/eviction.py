@@ -2,9 +2,9 @@
 
 A hint counts toward the quorum that a put promised to its client. It may therefore be removed early
 only if owners confirm that they have a version that covers it. There must be as many such owners as
-the put required, and as many of them must have it on disk as the put required. The owner for which
-the hint was meant later gets the write from them through anti-entropy. Eviction never loses a
-write: if no hint is covered, none is removed, and new hints are refused.
+the put required, on as many machines, and as many of them must have it on disk as the put required.
+The owner for which the hint was meant later gets the write from them through anti-entropy. Eviction
+never loses a write: if no hint is covered, none is removed, and new hints are refused.
 
 An owner responds to a query only once the records that it reports are on its disk.
 """
@@ -72,7 +72,7 @@ class Eviction:
         self._per_peer_max = shared.config.hint_bytes_per_peer_max
         # For each key in the outstanding query: the hint as it was when the query was sent, and
         # each owner's response about whether it has that write.
-        self._queried: dict[bytes, tuple[bytes, list[int]]] = {}
+        self._queried: dict[bytes, tuple[bytes, dict[int, int]]] = {}
         self.queried_at = 0  # When the last query was sent.
         self._queried_owner = 0  # The owner to which the hints in the last query are addressed.
         # For each owner, how many of that owner's hints have been examined in the current eviction
@@ -145,7 +145,7 @@ class Eviction:
                 # sent.
                 continue
             size += len(hint.copy)
-            self._queried[key] = hint.copy, []
+            self._queried[key] = hint.copy, {}
             metadata = version_metadata(record_of(hint.copy))
             for member in shared.ring.owners_of_engine_key(key):
                 query = queries.setdefault(member, CoverageQuery(0, [], []))
@@ -167,12 +167,18 @@ class Eviction:
             if isinstance(result, CoverageResponse) and len(result.states) == len(keys):
                 has_responses = True
                 for key, state in zip(keys, result.states, strict=True):
-                    self._queried[key][1].append(state)
+                    self._queried[key][1][member] = state
         if has_responses:
             self._evict_covered()
             self.evict_if_needed()
         else:
             self._queried.clear()
+
+    def _are_enough(self, key: bytes, members: list[int], wanted: int) -> bool:
+        """Return whether these owners count as ``wanted`` replicas, as they would for a put."""
+        ring = self._shared.ring
+        spanned = ring.machines.spanned_by(ring.owners_of_engine_key(key))
+        return len(members) >= wanted and ring.machines.count(members) >= min(wanted, spanned)
 
     def _evict_covered(self) -> None:
         """Evict each hint whose write is on enough owners.
@@ -188,9 +194,11 @@ class Eviction:
             hint = self._hints.hint(key)
             if hint is None or hint.copy[HEAD_BYTES:] != stored[HEAD_BYTES:]:
                 continue
-            covering = sum(state >= IN_MEMORY for state in states)
-            on_disk = states.count(ON_DISK)
-            if covering >= hint.w and on_disk >= hint.disks:
+            covering = [member for member, state in states.items() if state >= IN_MEMORY]
+            on_disk = [member for member, state in states.items() if state == ON_DISK]
+            if self._are_enough(key, covering, hint.w) and self._are_enough(
+                key, on_disk, hint.disks
+            ):
                 self._hints.evict(key)
                 evicted += 1
         if evicted:

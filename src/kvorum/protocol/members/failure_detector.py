@@ -106,7 +106,7 @@ class FailureDetector:
         # Lifeguard's local health score. 0 is healthy, and higher values lengthen this node's
         # timeouts.
         self.health = 0
-        # The time at which a message last arrived from any member.
+        # The time at which a message last arrived from any other machine.
         self._heard_at = core.env.now
         self._last_number = 0
         self._order: list[int] = []
@@ -273,7 +273,8 @@ class FailureDetector:
 
     def on_message(self, member: int, nonce: bytes) -> None:
         """Record that a member is alive, because a message has arrived from it."""
-        self._heard_at = self._core.env.now
+        if self._core.ring.machines.are_apart(member, self._core.me):
+            self._heard_at = self._core.env.now
         if self._round is not None and self._round.target == member:
             self._round.answered = True
             self._probe_timer.stop()
@@ -404,9 +405,9 @@ class FailureDetector:
     def _on_suspicion_due(self, member: int) -> None:
         """Declare a suspect dead if it has not refuted the suspicion in time."""
         suspicion = self._suspicions[member]
-        if self._heard_at <= suspicion.began and len(self._members) > 1:
-            # Extend the deadline and do not declare the member dead. No member at all has been
-            # heard from since the suspicion began, so this node is probably the one that is cut
+        if self._heard_at <= suspicion.began and self._core.ring.machines.total > 2:
+            # Extend the deadline and do not declare the member dead. No other machine has been
+            # heard from since the suspicion began, so this machine is probably the one that is cut
             # off.
             suspicion.timer.start(self.suspicion_timeout(CONFIRMATIONS))
             return

@@ -66,6 +66,8 @@ class Gossip:
         # dictionary key consists of the topology and table versions of both nodes.
         self._compared: dict[tuple[int, int, int, int], int] = {}
         self._pulls_left = START_PULLS
+        # By machine, the member that is asked for its state after this node's start.
+        self._first_pulled = {core.ring.machines.of(core.me): core.me}
         self._fetched_at = -FETCH_INTERVAL_US
         core.timers.at(core.env.now + self._next_pull_delay(), self.periodic_pull)
 
@@ -165,8 +167,13 @@ class Gossip:
     # Push-pull.
 
     def on_open(self, member: int) -> None:
-        """Exchange the full gossip state with a member, if it is among the first to connect."""
-        if self._pulls_left:
+        """Exchange the full gossip state with a member, if it is among the first to connect.
+
+        Only one node of each other machine is asked, because the initial sync counts machines.
+        """
+        if not self._pulls_left:
+            return
+        if self._first_pulled.setdefault(self._core.ring.machines.of(member), member) == member:
             self._pulls_left -= 1
             self.pull(member)
 

@@ -19,6 +19,8 @@ Before a store serves a partition, it makes sure that it has not missed a round:
 - A replica from *before the current start* waits up to one second for another assigned node to
   confirm it. A clean shutdown proves nothing here, because a restored disk image also contains one.
 
+The nodes of one machine cannot confirm each other, because they get new or restored disks together.
+
 The rounds that raise generations are in ``features/tombstones/reap_rounds.py``.
 """
 
@@ -226,6 +228,11 @@ class ReapGenerations:
     def _holders(self, partition: int) -> tuple[int, ...]:
         return self._partitions.ring.all_holders(partition)
 
+    def _can_confirm(self, member: int, partition: Partition) -> bool:
+        """Return whether a member is on another machine, or the partition has no owner on one."""
+        machines, me = self._shared.ring.machines, self._shared.me
+        return machines.are_apart(member, me) or machines.count((me, *partition.owners)) == 1
+
     def on_topology(self) -> None:
         """Ask the other nodes for the reap generations of this node's newly assigned partitions."""
         partitions = self._partitions
@@ -334,6 +341,7 @@ class ReapGenerations:
                 partition.stale_proof is None
                 and not is_set(missing, number)
                 and member in self._holders(number)
+                and self._can_confirm(member, partition)
             ):
                 self._partitions.open(partition)
         if self._partitions.initializing:
@@ -410,7 +418,8 @@ class ReapGenerations:
             )
             # This node is the only owner, so there is no other replica to wait for.
             sole = partition.owners == (self._shared.me,)
-            enough = is_known or (waited and (reported or sole))
+            is_confirmed = any(self._can_confirm(member, partition) for member in reported)
+            enough = is_known or (waited and (is_confirmed or sole))
             if enough and partitions.ring.remote_entries and not is_known:
                 enough = self._has_enough_reports(number, reported)
             if enough or len(reported) == len(others):

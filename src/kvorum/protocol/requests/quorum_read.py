@@ -16,6 +16,8 @@ Not every response counts toward ``r``:
 - Pending replicas and fallback nodes are queried only for a sloppy quorum, and only if too few
   owners respond. A fallback node returns its hint for the key, and the response tells the client
   so. Hints are not repaired, because hinted handoff delivers them.
+- A substitute on the machine of another responding node adds nothing, as for a put
+  (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue.
 
 This module does not know what is being read. Subclasses of ``QuorumRead`` send the requests, merge
 the responses and build the result: ``get.py`` for one key, and ``features/ranges/range_read.py``
@@ -291,18 +293,22 @@ class QuorumRead(ReplyHandler):
         if not self.sloppy:
             return False
         replicas = self.replicas
-        local_bit = replicas.my_bit & replicas.substitute_mask & ~self.queried
+        skipped = self.queried
+        if replicas.machines:
+            awaited = self.queried & ~self.failed & ~self._overdue_mask
+            skipped |= replicas.redundant_beside(self.counted | self.catching_up | awaited)
+        local_bit = replicas.my_bit & replicas.substitute_mask & ~skipped
         if local_bit:
             self.queried |= local_bit
             self.env.counters.fallback_reads += 1
             if self.local_state is not LocalState.UNUSABLE:
                 self.counted |= local_bit
-                if count_bits(self.counted) >= self.r:
+                if self.is_quorum(self.counted):
                     self.on_quorum()
                 return True
             self.failed |= local_bit
         for fallback in replicas.substitutes:
-            if self.queried & fallback.bit:
+            if skipped & fallback.bit:
                 continue
             self.queried |= fallback.bit
             if fallback.link.state < OVERDUE or not self.send_read(fallback.link):
@@ -339,7 +345,7 @@ class QuorumRead(ReplyHandler):
         self.counted |= bit
         if self.answered:
             return
-        if count_bits(self.counted) >= self.r:
+        if self.is_quorum(self.counted):
             self.on_quorum()
         elif self.failed or self.catching_up:
             self.check_quorum()
@@ -420,20 +426,22 @@ class QuorumRead(ReplyHandler):
         this method must call it while the quorum has not been reached.
         """
         assert not self.answered
-        unqueried = len(self.unqueried_owners)
+        unqueried = 0
+        for owner in self.unqueried_owners:
+            unqueried |= owner.bit
         not_failed = self.queried & ~self.failed
         complete = not_failed & ~self.catching_up
         if self.sloppy:
             # A sloppy quorum does not wait for overdue peers.
             complete &= ~self._overdue_mask | self.counted
-        if complete.bit_count() + unqueried >= self.r:
+        if self.is_quorum(complete | unqueried):
             return
         if self.has_r_responses:
             self._finish_after_remote_read()
             return
         if self.sloppy:
-            unqueried += (self.replicas.substitute_mask & ~self.queried).bit_count()
-        missing = self.r - not_failed.bit_count() - unqueried
+            unqueried |= self.replicas.substitute_mask & ~self.queried
+        missing = self.replicas.missing_for_read(not_failed | unqueried, self.r)
         if missing > 0 and (self.has_waited or not self.wait_for_unreachable(missing)):
             self.refuse("too few of the key's owners are available")
 
@@ -502,10 +510,17 @@ class QuorumRead(ReplyHandler):
         else:
             self.refuse("too few of the key's owners responded in time")
 
+    def is_quorum(self, nodes: int) -> bool:
+        """Return whether the responses of the nodes in a bit mask would be enough."""
+        replicas = self.replicas
+        return count_bits(nodes) >= self.r and (
+            not replicas.machines or replicas.missing_for_read(nodes, self.r) <= 0
+        )
+
     @property
     def has_r_responses(self) -> bool:
         """Whether there are ``r`` responses, counting those of owners that might lack writes."""
-        return (self.counted | self.catching_up).bit_count() >= self.r
+        return self.is_quorum(self.counted | self.catching_up)
 
     @property
     def _has_complete_owner(self) -> bool:
@@ -539,7 +554,7 @@ class QuorumRead(ReplyHandler):
         replicas = self.replicas
         flags = 0 if self.table.resolution is SIBLINGS else RESPONSE_FLAGS[self.table.resolution]
         if (
-            count_bits(self.counted) < self.r
+            not self.is_quorum(self.counted)
             or (replicas.passed and self.r >= replicas.n)
             or (replicas.can_be_replaced and self._is_isolated)
         ):
@@ -552,13 +567,16 @@ class QuorumRead(ReplyHandler):
     def responder_ids(self) -> bytes:
         """Return the encoded member ids of the replicas that make up the quorum."""
         responders = self.counted
-        if self.catching_up and count_bits(responders) < self.r:
+        if self.catching_up and not self.is_quorum(responders):
             responders |= self.catching_up
         return self.replicas.encoded_ids(responders)
 
     def refusal_text(self, why: str) -> str:
         """Return the error text for a read that has not reached its quorum."""
-        return f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+        text = f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+        if count_bits(self.counted) >= self.r and not self.is_quorum(self.counted):
+            text += "; nodes on one machine count only once"
+        return text
 
     # Read repair.
 

@@ -148,8 +148,9 @@ class Tables:
     could create a second table with an existing name, and the two tables would hide each other's
     records.
 
-    The wait ends when this node and the members that have responded form a majority, when three
-    members have responded, or after one second.
+    The wait ends when this node and the members that have responded are on a majority of the
+    machines, when three other machines have responded, or after one second. The nodes of its own
+    machine do not count, because they were down together with it, and may have empty disks too.
     """
 
     def __init__(
@@ -166,9 +167,9 @@ class Tables:
         self._lease = lease
         store, ring = shared.store, shared.ring
         self._changes: dict[_PendingChange, None] = {}
-        # How many members must send their tables and users after this node starts. The value is 0
-        # once the node has stopped waiting for them.
-        self._syncs_needed = min(len(ring.member_ids) // 2, INITIAL_SYNCS_MAX)
+        # How many other machines must send their tables and users after this node starts. The value
+        # is 0 once the node has stopped waiting for them.
+        self._syncs_needed = min(ring.machines.total // 2, INITIAL_SYNCS_MAX)
         self._synced_members: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
         if self._syncs_needed:
@@ -196,8 +197,8 @@ class Tables:
 
     @property
     def has_synced(self) -> bool:
-        """Whether another member, if there is one, has sent its tables since this node started."""
-        return bool(self._synced_members) or len(self._shared.ring.member_ids) == 1
+        """Whether another machine, if there is one, has sent its tables since this node started."""
+        return bool(self._synced_members) or self._shared.ring.machines.total == 1
 
     def when_known(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once this node has fetched the tables and users after its start.
@@ -211,8 +212,10 @@ class Tables:
 
     def on_synced_with(self, member: int) -> None:
         """Record that a member has sent all the tables and users that this node lacked."""
-        self._synced_members[member] = None
-        if self._syncs_needed and len(self._synced_members) >= self._syncs_needed:
+        machines = self._shared.ring.machines
+        if machines.are_apart(member, self._shared.me):
+            self._synced_members[member] = None
+        if self._syncs_needed and machines.count(self._synced_members) >= self._syncs_needed:
             self.end_initial_sync()
 
     def end_initial_sync(self) -> None:

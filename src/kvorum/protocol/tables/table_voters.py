@@ -13,17 +13,22 @@ cluster is, and a cluster of one or two nodes has one.
 from collections.abc import Container
 
 from kvorum.errors import QuorumNotMet
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.shared_state import SharedState
 
 
 def voters_of(topology: Topology) -> tuple[int, ...]:
-    """Return the voters, or the members of the primary region until voters have been chosen."""
+    """Return the voters, or one node of each machine in the primary region until there are any.
+
+    A machine with new disks starts from a topology without voters, and must not be a majority.
+    """
     if topology.voters:
         return topology.voters
     primary = primary_region_of(topology.members, ())
-    return tuple(member.id for member in topology.members if member.region == primary)
+    machines = FailureDomains([one for one in topology.members if one.region == primary])
+    return tuple(dict.fromkeys(machines.of(member.id) for member in machines.members))
 
 
 class TableVoters:

@@ -85,10 +85,10 @@ class Sdk(CoroutineClient):
         document = msgspec.json.decode(answer.body or b"{}")  # TagResource returns no body.
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
         if name == "ResourceNotFoundException":
-            # Two nodes with empty disks can tell each other that there are no tables.
-            empty = _empty_disks(self._world)
+            # Two machines with empty disks can tell each other that there are no tables.
+            world, empty = self._world, _empty_disks(self._world)
             if self._world.exemptions.use(
-                Exemption.EMPTY_CATALOG.when(target in empty and len(empty) > 1)
+                Exemption.EMPTY_CATALOG.when(target in empty and world.servers.count(empty) > 1)
             ):
                 name = "ServiceUnavailable"
         return name, document
