@@ -11,6 +11,8 @@ from tests.support import plans
 from tests.support.accidents.plans import draw_accidents
 from tests.support.accidents.run import Run
 from tests.support.api_model import simulated
+from tests.support.machine_comparison.plans import draw_comparison
+from tests.support.machine_comparison.run import compare
 
 MODULE = "python -m tests.support.exploration"
 # The generators of plans that ``kvorum simulate`` has no option for.
@@ -65,6 +67,12 @@ WORKLOADS = {
             lambda seed: simulated.run_seed(seed).failures,
             "python -m tests.support.api_model --seed {} --trace",
             turns=6,
+        ),
+        Workload(
+            "machine-comparison",
+            lambda seed: compare(draw_comparison(seed)),
+            "python -m tests.support.machine_comparison --seed {} --trace",
+            turns=2,
         ),
         *(
             Workload(name, partial(_run_plan, draw), f"{MODULE} --only {name} --seed {{}}")
