@@ -97,7 +97,7 @@ def _shown(data: bytes) -> bytes:
 def _parse(text: bytes, resolution: Resolution) -> Any:
     shape, description = _SHAPES[resolution]
     try:
-        contents = msgspec.json.decode(msgspec.json.format(text, indent=-1), type=shape)
+        contents: Any = msgspec.json.decode(msgspec.json.format(text, indent=-1), type=shape)
         refuse_repeated_names(text)
     except (ValueError, RecursionError) as error:
         raise BadRequest(f"a {resolution.name.lower()} must be {description}: {error}") from None
