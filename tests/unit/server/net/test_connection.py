@@ -412,8 +412,10 @@ def test_shutdown_waits_for_pending_http_responses() -> None:
     asyncio.run(stop())
 
 
-def test_shutdown_waits_for_response_to_table_change() -> None:
+def test_shutdown_waits_for_response_to_table_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """If shutdown waited only for puts and gets, the outcome of the change would be unknown."""
+    # The peers stay silent, so the change can succeed only if this node is the only voter.
+    monkeypatch.setattr("kvorum.protocol.tables.table_voters.voters_of", lambda topology: (1,))
 
     async def stop() -> None:
         one = OneNode(durable=False).connect()
