@@ -306,11 +306,12 @@ def update(c):
 def update_against_a_rival(c):
     """Let another write come first in the first attempts of an update."""
     limit, rivals = c.choose("attempts and rivals", ((1, 0), (1, 1), (2, 1), (2, 2), (None, 6)))
-    call, merges = c.begin(), []
+    call, merges, reads = c.begin(), [], []
     attempts, options = _AtomicUpdate(c, call, 0, False), {"attempts": limit} if limit else {}
 
     def merge(values):
-        merges.append(attempts.merge(c.numbers(values), deletes=False))
+        reads.append(c.numbers(values))
+        merges.append(attempts.merge(reads[-1], deletes=False))
         if len(merges) <= rivals:
             write_value(afterwards(c))
         return c.value_of(merges[-1])
@@ -322,7 +323,9 @@ def update_against_a_rival(c):
         if is_early and call.is_healthy:
             raise Mismatch(f"false conflict: update() gave up after {len(merges)} merges") from None
     else:
-        if len(merges) <= rivals:
+        # A key that was read as missing can be missing again, if another step deletes the rival's
+        # value. The search for an order of the calls judges that case.
+        if len(merges) <= rivals and reads[-1]:
             raise Mismatch("not refused: update() has overwritten a write that it had not read")
         c.record.verify()
     if limit and len(merges) > limit:
