@@ -12,6 +12,7 @@ NOT_FOLLOWED = {
     "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
     "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
     "failures.md: Damaged files": "The node takes these steps by itself, in test_damage.py.",
+    "failures.md: Old files that a node has kept": "test_damage.py takes these steps.",
     "failures.md: Two tables have one name": "test_hidden_tables.py runs its commands.",
     "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",
     "kubernetes.md: Autoscaling": "tests/kubernetes/scenarios.py runs the real autoscaler.",
