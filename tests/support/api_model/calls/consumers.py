@@ -14,6 +14,7 @@ from kvorum.triggers import DeadLetters, drop_trigger, run_trigger
 from tests.support.api_model.calls import CRDTS, NATIVE, VALUES, step
 from tests.support.api_model.calls.keys import write_value
 from tests.support.api_model.calls.listings import text_of
+from tests.support.api_model.model.atomic import SearchTooLong
 from tests.support.api_model.model.history import SECOND, Call, Mismatch, Outcome
 from tests.support.api_model.model.tables import RECORD_KEYS
 
@@ -209,7 +210,7 @@ def _trigger(c, copy, failing_key=None):
                     raise RuntimeError("the handler has failed")
                 if change.index >= copy.latest.get(key, (0,))[0]:
                     copy.latest[key] = change.index, contents
-        except Mismatch as error:
+        except (Mismatch, SearchTooLong) as error:
             mismatches.append(error)
 
     is_batched = c.chance(0.3)
