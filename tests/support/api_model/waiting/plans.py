@@ -20,8 +20,8 @@ WEIGHTS = {
 KINDS = {function.__name__: weight for function, weight in WEIGHTS.items()}
 assert KINDS.keys() == STEPS.keys()
 # The faults that interrupt a wait for a while.
-FAULTS = ("pause", "pause", "isolate", "cut_one_way", "cut_pair", "kill", "reset_node", "stalls")
-FAULT_SECONDS = (0.1, 1, 3, 5)
+FAULTS = (*["pause"] * 4, "isolate", "cut_one_way", "cut_pair", "kill", "reset_node", "stalls")
+FAULT_SECONDS = (0.1, 1, 3, 3, 5)
 BEGIN_WITHIN_US = 2 * SECOND
 OTHER_WORK_WITHIN_US = 5 * SECOND
 
@@ -32,7 +32,7 @@ def is_waiting_seed(seed):
 
 def draw_members(seed):
     """Prefer clusters in which a client's node need not own the key for which it waits."""
-    return Random(f"{seed}/members").choice((1, 3, 3, 5, 6))
+    return Random(f"{seed}/members").choice((1, 3, 5, 5, 6))
 
 
 def with_waiting(plan, kinds=KINDS):
@@ -52,7 +52,8 @@ def with_waiting(plan, kinds=KINDS):
     ]
     work = [step for step in plan.work if step.at < OTHER_WORK_WITHIN_US] + added
     faults = [fault for fault in plan.faults if fault.at < OTHER_WORK_WITHIN_US]
-    if plan.faults:
+    # Consumers always get a fault, because their step also judges the time after the recovery.
+    if plan.faults or consumers.write_to_waiting_consumers.__name__ in chosen:
         fault = draw_fault(plan, random, random.choice(FAULTS))
         at = added[0].at + random.randrange(3 * SECOND)
         faults.append(replace(fault, at=at, duration=round(random.choice(FAULT_SECONDS) * SECOND)))
