@@ -49,7 +49,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.node import Node
 from kvorum.protocol.requests.range_chunks import end_of_key
-from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
+from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop, TableQuery
 from kvorum.wire.scan_result import decode_scan_result
 
 CATALOG: Final = "dynamodb"
@@ -514,6 +514,15 @@ class Catalog:
                 "ServiceUnavailable",
                 "This node has not received the list of tables from another node yet. Try again",
             )
+        if settings is None:
+            # This node may have missed the creation, for example during a freeze. The query makes
+            # it ask the voters.
+            try:
+                yield from call.send_control(TableQuery(0, CATALOG))
+            except Failure as failure:
+                if failure.name != RESOURCE_NOT_FOUND:
+                    raise
+            settings = node.registry.by_name(CATALOG)
         return settings
 
     def read(
