@@ -14,6 +14,7 @@ import msgspec
 
 from kvorum.config import NodeConfig
 from kvorum.counters import Counters
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.member_status import (
     FIRST_INCARNATION,
     MemberState,
@@ -47,6 +48,9 @@ class SameTables:
     def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister]) -> None:
         assert not tables
         assert not users
+
+    def on_version(self, member: int, version: int) -> None:
+        """Do nothing, because this simulation creates no tables."""
 
     def on_synced_with(self, member: int) -> None:
         """Do nothing, because this simulation creates no tables."""
@@ -90,7 +94,7 @@ class GossipNode(Environment):
             handshakes=self,
             clocks=self,
             config=world.config,
-            ring=SimpleNamespace(is_remote=lambda member: False),
+            ring=SimpleNamespace(is_remote=lambda member: False, machines=world.machines),
         )
         self.membership = core.membership = Membership(core)
         self.arm()
@@ -181,6 +185,9 @@ class GossipWorld:
 
     def __init__(self, count: int, seed: int, loss_permille: int = 0) -> None:
         self.count = count
+        self.machines = FailureDomains(
+            [Member(one, f"n{one}", f"host-{one}", 7401) for one in range(1, count + 1)]
+        )
         self.config = NodeConfig()
         self._following = SimpleNamespace(newest=SimpleNamespace(epoch=1), epochs={})
         self.schedule = Schedule(seed, Trace(False))
