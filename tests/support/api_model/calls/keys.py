@@ -4,6 +4,7 @@ from dataclasses import replace
 from functools import reduce
 
 import kvorum
+from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.caller import Read
 from tests.support.api_model.calls import NATIVE, VALUES, step
 from tests.support.api_model.model.atomic import State
@@ -397,7 +398,9 @@ def wait(c):
     is_unchanged = not found if before is None else found == before
     if is_unchanged and call.ended < call.began + seconds * SECOND:
         raise Mismatch(f"early return: wait() has returned {contents} before its timeout")
-    if call.is_healthy and c.program.is_punctual and call.ended > call.began + NOTICE_US:
+    if not c.program.is_punctual or call.ended <= call.began + NOTICE_US:
+        return
+    with c.program.excusing(Exemption.STALE_READ.when(not call.is_healthy)):
         if call.ended > call.began + seconds * SECOND + NOTICE_US:
             raise Mismatch(f"late return: wait() has exceeded its timeout of {seconds} seconds")
         # Shortly before the call returned, the key must still have been in the state that it left.
