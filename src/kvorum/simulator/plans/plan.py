@@ -198,6 +198,9 @@ class Plan:
         """Whether the timeouts are so long that only a fault can make a request time out."""
         slowest = 60 * (2 * self.delay + self.jitter + self.gather) + 20 * self.disk_delay
         slowest += 12 * max((distance.delay for distance in self.distances), default=0)
+        if self.bandwidth:
+            # A record can have a sibling from each client, and is sent to every replica.
+            slowest += 8 * SECOND * self.value_bytes * self.clients * self.n // self.bandwidth
         least = min(self.config.request_timeout_ms * 1_000, self.client_timeout)
         return slowest < least and not self.work_takes_time
 
