@@ -152,8 +152,8 @@ class Probes:
 class Claims:
     """What ``kvorum status`` and the metrics say about a cluster."""
 
-    def __init__(self, client):
-        statuses, tables, topology = client.statuses(), client.tables(), client.learn_topology()
+    def __init__(self, client, tables):
+        statuses, topology = client.statuses(), client.learn_topology()
         up = available_members(topology, statuses)
         has_outage = bool(atomic_outages(topology, statuses, tables))
         self._warns = bool(
