@@ -55,17 +55,24 @@ class RecordCounter:
             self._begin()
 
     def _begin(self) -> None:
-        shared = self._shared
         self._waiting, self._waiting_for_next = self._waiting_for_next, []
-        self._counted_at = shared.env.now
+        self._counted_at = self._shared.env.now
+        self._ask(may_repeat=True)
+
+    def _ask(self, may_repeat: bool) -> None:
+        shared = self._shared
         query = TablesUpdate(0, [], wants_sizes=True)
         local_members = [member for member in shared.peer_ids if not shared.ring.is_remote(member)]
-        own = self.report(0)
-        shared.queries.ask_all(
-            dict.fromkeys(local_members, query),
-            TablesUpdated,
-            lambda results: self._finish({shared.me: own, **results}),
-        )
+        own, epoch = self.report(0), shared.ring.epoch
+
+        def on_results(results: dict[int, TablesUpdated | NoResponse]) -> None:
+            # Across a cutover, a partition can be missing from the reports, or be in too many.
+            if may_repeat and shared.ring.epoch != epoch:
+                self._ask(may_repeat=False)
+            else:
+                self._finish({shared.me: own, **results})
+
+        shared.queries.ask_all(dict.fromkeys(local_members, query), TablesUpdated, on_results)
 
     def report(self, number: int) -> TablesUpdated:
         """Return the sizes of the tables in the partitions that this node owns."""
