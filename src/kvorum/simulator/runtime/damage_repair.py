@@ -197,7 +197,8 @@ class SimulatedRepair:
             machine.start()
         elif survey.reason.needs_operator and machine.process is None:
             self._blocked_rounds += 1
-            if self._blocked_rounds > BLOCKED_ROUNDS_MAX or not machine.world.plan.inside:
+            plan = machine.world.plan
+            if self._blocked_rounds > plan.stretched(BLOCKED_ROUNDS_MAX) or not plan.inside:
                 self._call_operator()
 
     def _responses(self, survey: Survey[object]) -> dict[int, RefillResponse]:
