@@ -153,13 +153,19 @@ class Run:
                 service.step()
 
     def _recover(self, service):
-        """Wait until the nodes have all data again, and the service has a base with all of them."""
+        """Wait until the nodes have all data again, and the service has a new restorable time."""
         for _ in range(RECOVERY_SECONDS):
             self._back_up_for(service, SECOND)
             nodes = [machine.process and machine.process.node for machine in self._all_nodes()]
             if all(node and not (node.catch_up.count or node.hints.count) for node in nodes):
                 break
+        recovered_at = self._now()
         self._back_up_for(service, SETTLE_US)
+        # After a base that failed during the outage, the service pauses before it tries again.
+        for _ in range(RECOVERY_SECONDS):
+            if service.reported is not None and service.reported >= recovered_at:
+                break
+            self._back_up_for(service, SECOND)
 
     def _all_nodes(self):
         return self.world.machines.values()
