@@ -16,7 +16,7 @@ from kvorum.wire.messages import Hello, RefillResponse
 
 
 class OldFiles(Enum):
-    """What becomes of the files that a node has set aside."""
+    """The decision about the files that a node has set aside."""
 
     DELETE = auto()
     KEEP = auto()

@@ -37,7 +37,7 @@ class Survey(Protocol[Outcome_co]):
 
     @property
     def obstacle(self) -> str:
-        """What the survey waits for, or an empty string if the responses say it all."""
+        """The reason for waiting, or an empty string if the responses already give it."""
 
     def question(self, member: int) -> Hello: ...
 
@@ -118,7 +118,7 @@ class RefillSurvey:
 
     @property
     def obstacle(self) -> str:
-        """What keeps this node from refilling, if the responses of the owners do not say it."""
+        """The reason why this node cannot refill, unless the owners have reported it."""
         if self.reason.needs_operator:
             return self.reason.value
         return "" if self._node is None else self._node.obstacle

@@ -1,4 +1,4 @@
-"""What the steps of this package share: clients and tables of their own, and accidents."""
+"""Private clients and tables, and accidents, for the steps of this package."""
 
 from contextlib import contextmanager
 
