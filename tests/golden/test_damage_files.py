@@ -17,11 +17,14 @@ DAMAGE = (
     b'{"format":1,"stage":"confirmed","reason":"a page is corrupt","found_at":1700000000,'
     b'"engine":"lmdb","refills":[1700000005],"archives":false}\n'
 )
-DAMAGE_AGAIN = DAMAGE.replace(b"}", b',"relapses":1,"sources":null,"earlier_sources":[]}')
+DAMAGE_AGAIN = DAMAGE.replace(
+    b"}", b',"relapses":1,"sources":null,"earlier_sources":[],"votes":null}'
+)
 DAMAGE_2 = (
     b'{"format":2,"stage":"refilling","reason":"a page is corrupt","found_at":1700000000,'
     b'"engine":"lmdb","refills":[1700000005],"archives":false,"relapses":0,'
-    b'"sources":[[[2,"0a0b0c0d0e0f1011",3,"1213141516171819",1]]],"earlier_sources":[]}\n'
+    b'"sources":[[[2,"0a0b0c0d0e0f1011",3,"1213141516171819",1]]],"earlier_sources":[],'
+    b'"votes":["0102030405060708",3,"lAOTAADEAJMAAMQAxAA="]}\n'
 )
 ROWS = b"\x92\x81\xc4\5\0vote\xce\xe8\xb7\xbe\x43\x91\xc4\x0b\5\0\1\0\0\0\0\0\0\0\7"
 
@@ -55,6 +58,7 @@ def test_sources_of_a_damage_report():
     disk.write("damage.json", DAMAGE_2)
     report = read_damage_report(disk)
     assert report.needed_sources == ((Source(2, "0a0b0c0d0e0f1011", 3, "1213141516171819", 1),),)
+    assert (report.votes.disk, report.votes.epoch) == ("0102030405060708", 3)
     write_damage_report(disk, report)
     assert disk.read("damage.json") == DAMAGE_2
 

@@ -47,6 +47,14 @@ def test_seed_that_damages_every_owner_of_a_partition_passes(seed):
     assert Run(draw_repair(seed)).run() == []
 
 
+@pytest.mark.parametrize(
+    ("damage", "target"), [("unreadable row", "a"), ("lost log end", "a"), ("hidden row", ALL)]
+)
+def test_node_can_join_two_nodes_after_their_only_voter_has_refilled(damage, target):
+    plan = AccidentPlan(812000395, 2, (Accident(damage, target), Accident("join", "b", 8)))
+    assert Run(plan).run() == []
+
+
 def test_rolled_back_node_keeps_the_records_that_a_refilling_owner_has_not_received():
     run = Run(draw_repair(7500455))
     assert run.run() == []

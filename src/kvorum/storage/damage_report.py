@@ -51,6 +51,14 @@ class Source(msgspec.Struct, frozen=True, array_like=True):
 Sources = tuple[tuple[Source, ...], ...]
 
 
+class Votes(msgspec.Struct, frozen=True, array_like=True):
+    """The state of a voter on topology changes (``features/rebalancing/paxos.py``)."""
+
+    disk: str  # The id under which the topology knows the voter's data directory.
+    epoch: int  # The epoch of the voter's topology.
+    state: bytes  # The encoded promise and vote for the successor of that topology.
+
+
 class DamageReport(msgspec.Struct, frozen=True):
     """The latest damage of a data directory."""
 
@@ -70,6 +78,8 @@ class DamageReport(msgspec.Struct, frozen=True):
     sources: Sources | None = None
     # The same for the files of earlier refills, if this damage has interrupted one.
     earlier_sources: Sources = ()
+    # The votes in the files that the latest refill has replaced, if the node could still vote.
+    votes: Votes | None = None
 
     @property
     def needed_sources(self) -> Sources:
@@ -118,9 +128,13 @@ class DamageReport(msgspec.Struct, frozen=True):
             return msgspec.structs.replace(self, refills=recent)
         reason = reason[:REASON_LENGTH_MAX].encode(errors="replace").decode()
         report = DamageReport(FORMAT, RepairStage.FOUND, reason, max(now, 1), engine, recent)
-        return msgspec.structs.replace(report, sources=(), earlier_sources=self.needed_sources)
+        return msgspec.structs.replace(
+            report, sources=(), earlier_sources=self.needed_sources, votes=self.votes
+        )
 
-    def confirmed(self, now: int, archives: bool, sources: Sources) -> "DamageReport":
+    def confirmed(
+        self, now: int, archives: bool, sources: Sources, votes: Votes | None = None
+    ) -> "DamageReport":
         return msgspec.structs.replace(
             self,
             format=FORMAT,
@@ -128,6 +142,7 @@ class DamageReport(msgspec.Struct, frozen=True):
             refills=(*self.refills, now),
             archives=archives,
             sources=sources,
+            votes=votes,
         )
 
     def refilling(self) -> "DamageReport":

@@ -9,6 +9,9 @@ A voter syncs its state to disk before it responds. Its vote is bound to the top
 succeeded, by epoch and hash, and to the disk that this topology names for the voter. A new disk
 knows nothing of earlier votes, so its node may vote again only after a topology names that disk.
 The initial topology names no disks, and therefore needs the acceptance of all its voters.
+
+A voter that refills itself passes its state on to its new files (``protocol/health/repair.py``).
+Otherwise the refill of the only voter of two nodes would block all membership changes.
 """
 
 from functools import partial
@@ -34,6 +37,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.timers import Timer
 from kvorum.protocol.topology.diff import apply_change, make_change
+from kvorum.storage.damage_report import RepairStage, Votes
 from kvorum.wire.messages.gossip import TopologyDelta
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise
 
@@ -88,6 +92,7 @@ class TopologyPaxos:
         self._hash = b""
         self._is_forked = False
         self.disk = (VOLATILE if store.volatile else "") + store.identity.data
+        core.refills.current_votes = self._votes_for_refill
         self.on_topology()
 
     def on_topology(self) -> None:
@@ -172,6 +177,7 @@ class TopologyPaxos:
             self._on_fork(member)
             return
         self._highest = max(self._highest, message.ballot.number)
+        self._inherit_vote()
         match message:
             case Prepare():
                 self._on_prepare(member, message)
@@ -201,16 +207,42 @@ class TopologyPaxos:
     def _may_vote(self) -> bool:
         """Whether this node is a voter whose disk holds all of its earlier votes."""
         core = self._core
-        member = core.ring.member(core.me)
         return (
-            core.me in self.voters
-            and member is not None
-            and member.disk in ("", self.disk)
+            self._has_all_votes
             and not (self._is_forked and core.ring.topology.previous)
             and (core.env.now >= self._votes_from or self._has_heard_all)
             and (is_agreed(core.ring.topology) or self._has_heard_distant_members)
             and core.conditions.find(CHOOSE_TOPOLOGY) is None
         )
+
+    @property
+    def _has_all_votes(self) -> bool:
+        """Whether this node is a voter, and has the votes of the disk that the topology names."""
+        core = self._core
+        member, inherited = core.ring.member(core.me), core.refills.inherited_votes
+        if core.me not in self.voters or member is None:
+            return False
+        if core.refills.report.stage is RepairStage.CONFIRMED:
+            return False  # The new files would not inherit a further vote.
+        return member.disk in ("", self.disk) or (
+            inherited is not None
+            and member.disk == inherited.disk
+            and core.ring.epoch >= inherited.epoch
+        )
+
+    def _inherit_vote(self) -> None:
+        """Continue with the vote of the files that a refill has replaced, if it is still open."""
+        inherited, vote = self._core.refills.inherited_votes, self._vote
+        if inherited is not None and inherited.epoch == vote.epoch and vote.promised == NO_BALLOT:
+            self._vote = _decode_vote(inherited.state)
+
+    def _votes_for_refill(self) -> Votes | None:
+        """Return this node's state as a voter, or None if it may not vote with its files."""
+        member = self._core.ring.member(self._core.me)
+        if member is None or not self._may_vote:
+            return None
+        self._inherit_vote()
+        return Votes(member.disk or self.disk, self._vote.epoch, _encode_vote(self._vote))
 
     @property
     def _has_heard_all(self) -> bool:

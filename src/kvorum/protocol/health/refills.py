@@ -1,5 +1,7 @@
 """Tells damaged peers whether this node can refill them (``survey.py``), and reports damage."""
 
+from collections.abc import Callable
+
 from kvorum.durations import PEER_DAMAGE_SHOWN
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import (
@@ -9,7 +11,7 @@ from kvorum.model.keyspace import KEY_DISK_PROBE
 from kvorum.protocol.actions import VOUCH
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.survey import INTACT, stores_records
-from kvorum.storage.damage_report import DamageReport, RepairStage
+from kvorum.storage.damage_report import DamageReport, RepairStage, Votes
 from kvorum.wire.messages import (
     ROLE_DAMAGED,
     DamageStatus,
@@ -31,6 +33,10 @@ class Refills:
         # last. The runtime maintains them too.
         self.kept_folders: list[str] = []
         self.last_report = DamageReport()
+        # A refill keeps a node's votes on topology changes, because the cluster may have no other
+        # voter. The runtime supplies those of the replaced files, and the voter its current ones.
+        self.inherited_votes: Votes | None = None
+        self.current_votes: Callable[[], Votes | None] = lambda: None
         # The partitions that are incomplete only for lack of records, so that no vote is missing.
         self.lost_only_records: set[int] = set()
         # For each damaged member, the time of its last question and the damage that it named.

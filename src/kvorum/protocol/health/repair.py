@@ -9,8 +9,9 @@ other damage, it is unknown what else the files lack or contain, so the node pro
    necessary. It never waits for another node in order to serve.
 3. It asks the other owners whether they are complete (``survey.py``, ``verdict.py``). Once they all
    are, it runs anti-entropy with each, because only it may have some write (``handover.py``).
-4. It stops, sets its files aside, and starts like a node with a new disk, which neither votes nor
-   counts toward read quorums until it has caught up.
+4. It stops, sets its files aside, and starts like a node with a new disk, which counts toward
+   neither Raft majorities nor read quorums until it has caught up. It keeps only its votes on
+   topology changes.
 5. It deletes the old files if the owners that vouched for them have not lost data in the meantime
    (``source_check.py``). Otherwise it keeps the files for an operator, and its status says so.
 
@@ -189,7 +190,8 @@ class Repair:
 
     def _confirm(self) -> None:
         archives = self._verdict is Verdict.REPLACE
-        report = self.report.confirmed(self._now_seconds(), archives, self._sources)
+        votes = None if self._core is None else self._core.refills.current_votes()
+        report = self.report.confirmed(self._now_seconds(), archives, self._sources, votes)
         self._enter(RepairState.SETTING_ASIDE, report)
 
     def _set_aside(self) -> None:
@@ -214,6 +216,8 @@ class Repair:
     def attach(self, core: Core) -> None:
         """Resume the repair on a node that has not sent anything yet. Raises `EngineFailed`."""
         self._core = core
+        report = self.report if self.tolerates_damage else self.stored_report()
+        core.refills.inherited_votes = report.votes
         if self.tolerates_damage:
             self._enter(RepairState.VERIFYING, self.report, False)
             check_store(core)
@@ -225,7 +229,7 @@ class Repair:
                 self.survey = RefillSurvey(
                     topology, self._me, reason, self._has_room, self._handover
                 )
-        elif (report := self.stored_report()).stage is RepairStage.REFILLING:
+        elif report.stage is RepairStage.REFILLING:
             self._enter(RepairState.REFILLING, report, False)
         elif report.found_at:
             self._show_archives(report)

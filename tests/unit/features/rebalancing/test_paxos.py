@@ -21,6 +21,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.timers import Timers
+from kvorum.storage.damage_report import DamageReport, Votes
 from kvorum.wire.messages.paxos import Accept, Ballot, PaxosMessage, Prepare, Promise
 from tests.support.members import some_topology, with_entry
 
@@ -38,6 +39,7 @@ class FakeStore:
     def __init__(self, data: str, draw: Callable[[], int]) -> None:
         self.identity = SimpleNamespace(data=data)
         self.start_count = 0
+        self.inherited_votes: Votes | None = None
         self.draw = draw
         self.durable: dict[bytes, bytes] = {}
         self.start()
@@ -77,6 +79,9 @@ class FakeNode:
         self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._on_chosen)
         self.peer_ids: list[int] = []
         self.conditions: Any = SimpleNamespace(find=lambda actions: None)
+        self.refills: Any = SimpleNamespace(
+            report=DamageReport(), inherited_votes=store.inherited_votes
+        )
         document = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(document) if document else world.founding)
         self.paxos = TopologyPaxos(self)
@@ -132,6 +137,13 @@ class PaxosCluster:
         """Start a member with an empty disk."""
         self.disks += 1
         self.members[member] = FakeNode(self, member, FakeStore(f"{self.disks:016x}", self.draw))
+
+    def refill(self, member: int) -> None:
+        """Start a member with new files, after a repair has set the old ones aside."""
+        votes = self.members[member].refills.current_votes()
+        self.replace_disk(member)
+        self.members[member].store.inherited_votes = votes
+        self.crash(member)
 
     def crash(self, member: int) -> None:
         """Restart a member, losing its unsynced writes."""
@@ -213,6 +225,8 @@ def run_random_events(world: PaxosCluster, steps: int, mistake: Mistake) -> None
         elif event < 0.10:
             if event < 0.07 and world.is_known_without(member):
                 world.replace_disk(member)
+            elif event < 0.08 and world.is_known_without(member):
+                world.refill(member)
             else:
                 world.crash(member)
             mistake(world, member)
@@ -333,6 +347,52 @@ def test_sole_voter_with_new_disk_waits_for_gossip_before_voting() -> None:
     assert world.members[1].ring.epoch == 1
     world.gossip(2, 1)
     assert world.members[1].ring.epoch == 2
+
+
+@pytest.mark.parametrize(("renew", "epoch"), [("refill", 3), ("replace_disk", 2)])
+def test_sole_voter_keeps_its_vote_in_a_refill_but_not_with_a_new_disk(renew, epoch) -> None:
+    world = bootstrapped_cluster(2)
+    getattr(world, renew)(1)
+    world.gossip_all()
+    world.members[2].propose()
+    world.settle()
+    assert max(world.chosen) == epoch
+
+
+def test_refilled_voter_continues_with_the_topology_that_it_had_accepted() -> None:
+    world = bootstrapped_cluster(2)
+    world.members[2].propose(planner=2)
+    for kind in (Prepare, Promise, Accept):
+        deliver(world, kind)
+    world.refill(1)
+    world.gossip_all()
+    for _ in range(2):  # The first ballot is lower than the inherited promise.
+        world.members[1].propose(planner=1)
+        world.members[1].store.sync()
+        world.members[1].store.sync()
+    assert decode_topology(world.chosen[3]).planner == 2
+    world.settle()  # The other proposer learns that the same topology was chosen.
+
+
+def test_refilled_voter_does_not_vote_on_a_topology_older_than_that_of_its_old_files() -> None:
+    world = bootstrapped_cluster(2)
+    older = world.members[2].ring.topology
+    world.members[1].propose()
+    world.settle()
+    world.refill(1)
+    world.gossip(2, 1)
+    assert world.members[1].ring.topology == older
+    world.members[2].propose()
+    deliver(world, Prepare)
+    assert world.messages == []
+
+
+def test_voter_stops_voting_once_its_refill_is_confirmed() -> None:
+    world = bootstrapped_cluster(2)
+    world.members[1].refills.report = DamageReport().confirmed(0, False, ())
+    world.members[2].propose()
+    deliver(world, Prepare)
+    assert world.messages == []
 
 
 def test_first_topology_change_needs_all_voters() -> None:
