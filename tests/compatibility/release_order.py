@@ -1,7 +1,7 @@
 """The order of the releases that have a sample under ``releases/``.
 
 To drop the nodes of a release, make ``wire/capabilities.py:is_supported_node`` refuse them. Then
-advance ``SUPPORTED_COMMITS`` in ``tests/support/tidy.py`` and ``FIRST_SUPPORTED`` in this module,
+advance ``SUPPORTED_NAMES`` in ``tests/support/tidy.py`` and ``FIRST_SUPPORTED`` in this module,
 and remove the marked code. The following must stay:
 
 - **Message fields, and the flags that any client or supported node tests.** Fields are identified

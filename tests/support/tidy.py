@@ -18,21 +18,22 @@ from tests.support.sentences import expected_sentences
 # Statements are counted instead of lines, so that comments and clear formatting cost nothing.
 FUNCTION_STATEMENTS_MAX = 55
 
-# The commits of the releases, oldest first (see ``docs/internals/releases.md``).
-RELEASE_COMMITS = (
+# The names of the releases, oldest first. Those before 0.2.0 share version numbers, and are
+# therefore named by their commits (see ``docs/internals/releases.md``).
+RELEASE_NAMES = (
     "5079efa",
     "b9bf189",
     "0199deb",
     "b936c2a",
     "4a426a3",
     "4d77673",
-    "2fed12b",
-    "278733f",
-    "1149973",
-    "3f3b308",
+    "0.2.0",
+    "0.3.0",
+    "0.4.0",
+    "0.5.0",
 )
 # The releases whose nodes can run in one cluster with current nodes.
-SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("278733f") :]
+SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.3.0") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (
@@ -208,15 +209,15 @@ def _sentence_assertions(path: str, text: str, tree: ast.Module) -> Iterator[tup
 def _compatibility_markers(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
     if not path.startswith("src/"):
         return
-    lasting = [f"{kind} of {commit}" for kind in ("data", "clients") for commit in RELEASE_COMMITS]
-    valid = tuple(f"# Compatibility with {subject}: " for subject in (*SUPPORTED_COMMITS, *lasting))
+    lasting = [f"{kind} of {name}" for kind in ("data", "clients") for name in RELEASE_NAMES]
+    valid = tuple(f"# Compatibility with {subject}: " for subject in (*SUPPORTED_NAMES, *lasting))
     for marker in re.finditer(r"# *compatibility with\b.*", text, re.IGNORECASE):
         if not marker[0].startswith(valid):
             yield (
                 text.count("\n", 0, marker.start()) + 1,
-                "a marker must name a release: write `# Compatibility with COMMIT: reason` for "
-                f"the nodes of {' or '.join(SUPPORTED_COMMITS)}. Older nodes are unsupported, so "
-                "code for earlier releases must serve `data of COMMIT` or `clients of COMMIT`",
+                "a marker must name a release: write `# Compatibility with VERSION: reason` for "
+                f"the nodes of {' or '.join(SUPPORTED_NAMES)}. Older nodes are unsupported, so "
+                "code for earlier releases must serve `data of VERSION` or `clients of VERSION`",
             )
 
 

@@ -22,7 +22,7 @@ def forbids(restrictions: Iterable[Restriction], actions: int, partition: int) -
     )
 
 
-# Compatibility with 1149973: its nodes report no restrictions.
+# Compatibility with 0.4.0: its nodes report no restrictions.
 def _derived(answer: StatusAnswer) -> list[Restriction]:
     refusal = Condition.DISK_FULL if answer.uses_reserve else Condition.STORAGE_FAULT
     non_voting = int.from_bytes(answer.non_voting, "little")

@@ -15,7 +15,7 @@ class Vouching:
         self._has_silent_node = False
 
     def add(self, report: dict[int, bool]) -> None:
-        # Compatibility with 1149973: it reports nothing, and its puts may be on any missing node.
+        # Compatibility with 0.4.0: it reports nothing, and its puts may be on any missing node.
         self._has_silent_node |= not report
         for member, counts_machines in report.items():
             (self._confirmed if counts_machines else self._doubted).add(member)

@@ -53,7 +53,7 @@ TARGET_FILL: Final = FULL_PAGE * 3 // 4
 # An owner's page ends where the owners change. If that leaves less than this fraction of a page, a
 # gathered page takes fewer messages.
 GATHERED_FRACTION: Final = 8
-# Compatibility with 1149973: it gathers no pages. Below this fraction, listing the keys of many
+# Compatibility with 0.4.0: it gathers no pages. Below this fraction, listing the keys of many
 # partitions at once and getting each record takes fewer round trips.
 SPARSE_FRACTION: Final = 64
 READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their size is unknown.

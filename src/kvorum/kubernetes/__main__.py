@@ -54,7 +54,7 @@ def _run_job(api: Api, values: argparse.Namespace) -> None:
     # Imported here because a node without TLS does not need the certificate library.
     from kvorum.kubernetes.bootstrap import bootstrap, check_settings, delete_earlier_jobs
 
-    # Compatibility with data of 2fed12b: its chart passes no --job, and needs only the Secrets.
+    # Compatibility with data of 0.2.0: its chart passes no --job, and needs only the Secrets.
     if values.job:
         delete_earlier_jobs(api, values.name, values.job)
         check_upgrade(api, values.name, values.engine, values.tls)

@@ -43,7 +43,7 @@ def _records(api: Api, name: str) -> Iterator[tuple[str, Object]]:
         try:
             claim = api.find(path)
         except ApiError as error:
-            # Compatibility with data of 2fed12b: its manifests give no access to the claims.
+            # Compatibility with data of 0.2.0: its manifests give no access to the claims.
             if error.status == HTTPStatus.FORBIDDEN:
                 return
             raise

@@ -61,7 +61,7 @@ def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_h
             size = None  # The pods restore the size.
         is_first_apply = not by_helm and APPLIED not in annotations
         if is_first_apply and item["spec"]["replicas"] == 1 and len(pods := pods_of(api, name)) > 1:
-            # Compatibility with data of 2fed12b: kubectl has reset the size that its chart had
+            # Compatibility with data of 0.2.0: kubectl has reset the size that its chart had
             # rendered. The other pods still exist, because they must hand over their data.
             size = max(value, ordinal_of(pods[-1]["metadata"]["name"]) + 1)
         record = {APPLIED: previous if is_autoscaled else str(value)}
@@ -94,7 +94,7 @@ def _has_earlier_cluster(api: Api, item: Object) -> bool:
 
 def _without_applied_size(annotations: dict[str, str]) -> dict[str, str]:
     """Return the annotation that keeps a client-side ``kubectl apply`` from resetting the size."""
-    # Compatibility with data of 2fed12b: its chart rendered the size.
+    # Compatibility with data of 0.2.0: its chart rendered the size.
     manifest = json.loads(annotations.get(LAST_APPLIED_MANIFEST, "{}"))
     if manifest.get("spec", {}).pop("replicas", None) is None:
         return {}

@@ -195,7 +195,7 @@ def answer_get(
         )
     etag = value_etag(context, value)
     if condition is not None and etag_matches(condition, older := _hashed_etag(context, dot)):
-        # Compatibility with 3f3b308: its nodes derive the ETag from the dot. A long poll that
+        # Compatibility with 0.5.0: its nodes derive the ETag from the dot. A long poll that
         # alternates between old and new nodes would otherwise never wait.
         etag = etag if etag_matches(condition, etag) else older
     return _answer_one(context, etag, content_type, value, clock, readers, condition)

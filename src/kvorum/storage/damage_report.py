@@ -86,7 +86,7 @@ class DamageReport(msgspec.Struct, frozen=True):
         """The sources of all files that are set aside. An empty group stands for unknown ones."""
         if self.sources is not None:
             return self.earlier_sources + self.sources
-        # Compatibility with data of 3f3b308: it set files aside without recording their sources.
+        # Compatibility with data of 0.5.0: it set files aside without recording their sources.
         has_set_aside = self.stage in (RepairStage.CONFIRMED, RepairStage.REFILLING)
         return ((),) if has_set_aside and not self.archives else ()
 

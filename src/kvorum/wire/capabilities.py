@@ -59,7 +59,7 @@ def announce(welcome: Welcome, kinds: Iterable[type[Message]]) -> Welcome:
     for flag, tag in _FLAGS.items():
         setattr(welcome, flag, tag in tags)
     welcome.put_order = True
-    # Compatibility with clients of 2fed12b: they give puts a deadline only with these flags.
+    # Compatibility with clients of 0.2.0: they give puts a deadline only with these flags.
     welcome.put_deadlines = welcome.put_deadlines_everywhere = True
     return welcome
 

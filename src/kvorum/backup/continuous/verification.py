@@ -51,7 +51,7 @@ def _check_end(location: BackupPath, timeline: Timeline, recorded: int) -> list[
     if timeline.last_file >= max(recorded, 1):
         return []
     for _, manifest in readable_manifests(reversed(backups_in(location))):
-        # Compatibility with data of 2fed12b: it did not record the end of the log.
+        # Compatibility with data of 0.2.0: it did not record the end of the log.
         if manifest.first_log_file and (recorded or manifest.ended < now_in_utc() - FIRST_FILE_DUE):
             missing = timeline.last_file + 1 if timeline.last_file else manifest.first_log_file
             return [str(timeline.files.damage(missing, "is missing, and so are all later ones"))]

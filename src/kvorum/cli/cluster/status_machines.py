@@ -149,7 +149,7 @@ def _crowding_reasons(topology: Topology) -> list[str]:
     """Say how to move replicas apart, if they share machines and no move will correct that."""
     if plans_by_machine(topology):
         return []
-    # Compatibility with 1149973: it spreads replicas only over zones, and cannot run `spread`.
+    # Compatibility with 0.4.0: it spreads replicas only over zones, and cannot run `spread`.
     return [
         f"replicas share a machine in {counted(crowded_partitions(topology), 'partition')}. Run "
         "`kvorum spread`. Before an upgrade from 0.4.0 or earlier, run `kvorum set-node MACHINE "

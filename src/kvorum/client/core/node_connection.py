@@ -127,7 +127,7 @@ class NodeConnection:
         self.clock_offset = 0
         self.frame_bytes_max = 0
         self.retry_window = 0
-        # Compatibility with 1149973: its nodes would misread a put that names its predecessor.
+        # Compatibility with 0.4.0: its nodes would misread a put that names its predecessor.
         self.keeps_order = False
         self.welcome: Welcome | None = None  # The node's response in the latest handshake.
         self._handled_tags = b""

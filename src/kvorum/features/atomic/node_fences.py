@@ -51,7 +51,7 @@ class NodeFences:
     ) -> None:
         """Tell ``on_done`` whether all members have stored a fence, possibly before returning."""
         core = self._core
-        # Compatibility with 278733f: its nodes enforce only the fences in their partitions.
+        # Compatibility with 0.3.0: its nodes enforce only the fences in their partitions.
         if not core.store.writable or not all(
             core.peer_features.handles(member, FenceQuery) and core.env.reaches(member)
             for member in core.peer_ids

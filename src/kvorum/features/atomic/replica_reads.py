@@ -163,7 +163,7 @@ class ReplicaReads:
 
         Scans can differ harmlessly in where they stop.
         """
-        # Compatibility with 278733f: it returns the whole result instead of a digest.
+        # Compatibility with 0.3.0: it returns the whole result instead of a digest.
         if digest in (xxh3_64_digest(result), result):
             return True
         key, end = read

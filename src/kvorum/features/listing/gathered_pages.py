@@ -156,7 +156,7 @@ class GatheredPage:
         }
 
     def _may_scan(self, member: int) -> bool:
-        # Compatibility with 1149973: its partitions are read with a listing of keys, and gets.
+        # Compatibility with 0.4.0: its partitions are read with a listing of keys, and gets.
         return self._core.peer_features.handles(member, PagePartsQuery)
 
     def _ask(

@@ -70,7 +70,7 @@ class LockLine:
         # The first waiter keeps its place until this time while it reads the lock.
         self._reader: _Waiter | None = None
         self._reads_until = 0
-        # Compatibility with clients of 1149973: they wait with plain watches and join no queue.
+        # Compatibility with clients of 0.4.0: they wait with plain watches and join no queue.
         # Together they have one place in the line, or else other clients would always be faster.
         self._plain_since = core.env.now
         self._settled = Timer(core.timers, partial(self._contained, self._on_settled))

@@ -370,7 +370,7 @@ class RebalanceController:
     def _check_voters_can_spread(self) -> None:
         """Raise ``BadRequest`` if a running voter would plan without regard to machines."""
         core = self._core
-        # Compatibility with 1149973: as the planner, its nodes would never make the moves.
+        # Compatibility with 0.4.0: as the planner, its nodes would never make the moves.
         older = [
             member.name
             for member in core.ring.topology.members

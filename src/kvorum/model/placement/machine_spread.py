@@ -45,7 +45,7 @@ def is_spread_noted(topology: Topology) -> bool:
 
 def plans_by_machine(topology: Topology) -> bool:
     """Return the argument ``by_machine`` for the plans of a cluster. Pass all regions."""
-    # Compatibility with data of 1149973: it did not spread owners over machines.
+    # Compatibility with data of 0.4.0: it did not spread owners over machines.
     return is_spread_noted(topology) or not crowded_partitions(topology)
 
 

@@ -477,7 +477,7 @@ class Access(CallerPolicy):
             # to check rights against, so reading its changes requires a right on all tables.
             name = EVERYTHING
         if kind == PUT + WHOLE_RECORD and restored_table(name) and self.is_administrator(caller):
-            # Compatibility with clients of 1149973: they do not announce a restore.
+            # Compatibility with clients of 0.4.0: they do not announce a restore.
             self.audit.on_bulk_access(client, caller, RESTORE, name)
         request = (key, kind, name)
         if request in self._allowed_cache:

@@ -17,7 +17,7 @@ from kvorum.wire.capabilities import counts_machines
 from kvorum.wire.messages import Hello
 
 
-# Compatibility with data of 1149973: its puts counted nodes.
+# Compatibility with data of 0.4.0: its puts counted nodes.
 class OlderWrites:
     """Sets ``DiskProgress.counts_machines``, and reports that flag of all peers to backups."""
 

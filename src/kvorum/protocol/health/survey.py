@@ -71,7 +71,7 @@ def is_refilled(status: StatusAnswer) -> bool:
 def _has_replica(response: RefillResponse, partition: int) -> bool:
     if response.complete is not None:
         return is_set(response.complete, partition)
-    # Compatibility with 1149973: its nodes send no bitmap.
+    # Compatibility with 0.4.0: its nodes send no bitmap.
     # Text as a code: they name this obstacle only if their replicas are complete.
     return response.is_complete or response.text == "may lack writes that only this node has"
 
@@ -233,7 +233,7 @@ class RefillSurvey:
         return sorted({tuple(sorted(set(entry.owners) - {self._me})) for entry in shared})
 
     def _sources(self, responses: dict[int, RefillResponse]) -> Sources:
-        # Compatibility with 3f3b308: its nodes do not identify their stores, so they are no
+        # Compatibility with 0.5.0: its nodes do not identify their stores, so they are no
         # sources, and the old files are kept if a partition has no other owner.
         known = {
             member: Source(

@@ -46,15 +46,15 @@ class Checkpoint(msgspec.Struct, array_like=True):
     # For each partition, a bit mask of the owners with which this node must still run anti-entropy
     # (see ``CatchUp.encoded``). If the field is empty, every partition must sync with all owners.
     awaited: bytes = b""
-    # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
+    # Compatibility with data of 0.2.0: its checkpoints have this field, which is now ignored.
     noted: list[bytes] = msgspec.field(default_factory=list)
-    # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
+    # Compatibility with data of 0.2.0: its checkpoints have this field, which is now ignored.
     due: list[tuple[int, int]] = msgspec.field(default_factory=list)
     # Compatibility with data of 0199deb: its checkpoints have this field, which is now ignored.
     sizes: list[tuple[bytes, int, int]] | None = None
     # The statistics of each table, or None if they are unknown.
     table_stats: list[EncodedTableStats] | None = None
-    # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
+    # Compatibility with data of 0.2.0: its checkpoints have this field, which is now ignored.
     expiry: object = None
 
 

@@ -50,7 +50,7 @@ class PeerTrust:
     def refusal(self, certificate: bytes, proofs: list[bytes] | None) -> str:
         """Return why a peer is refused, or "". ``proofs`` is None if the peer cannot send any."""
         if proofs is None:
-            # Compatibility with data of 2fed12b: its cluster files do not require a proof.
+            # Compatibility with data of 0.2.0: its cluster files do not require a proof.
             return NO_PROOF if self.requires_proof else ""
         expected = self._proofs_for(certificate)
         is_proven = any(hmac.compare_digest(own, proof) for own in expected for proof in proofs)

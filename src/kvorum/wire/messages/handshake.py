@@ -132,7 +132,7 @@ class Welcome(Message, tag=2):
     put_deadlines: bool = False
     put_deadlines_everywhere: bool = False
     default_r: int = 0  # The read quorum of the default table, which clients never look up.
-    # Compatibility with 1149973: its leaders send checks in AppendEntries only with this flag.
+    # Compatibility with 0.4.0: its leaders send checks in AppendEntries only with this flag.
     compares_checks: bool = False
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
     put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.

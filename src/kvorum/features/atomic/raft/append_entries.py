@@ -38,7 +38,7 @@ IN_SYNC: Final = 1
 LOG_START: Final = 2
 # Request flag: the leader has already applied these entries and keeps them only for change feed
 # consumers. The receiver stores them, but does not write their records.
-# Compatibility with 1149973: only its leaders send such entries, to learners.
+# Compatibility with 0.4.0: only its leaders send such entries, to learners.
 COMPACTED: Final = 4
 # Request flag: checks of the leader's reads take the place of the first entry.
 HAS_CHECKS: Final = 8

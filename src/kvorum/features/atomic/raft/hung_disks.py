@@ -58,7 +58,7 @@ class HungDisks:
         """
         core = self._core
         self._after_sync(core.me, self.send_probes)
-        # Compatibility with 278733f: it cannot be asked.
+        # Compatibility with 0.3.0: it cannot be asked.
         return all(
             self.works(one) or not core.peer_features.handles(one, DiskProbe) for one in members
         )

@@ -176,7 +176,7 @@ class Retention:
     def _count(self, log: RaftLog) -> bool:
         """Add a batch of compacted entries to their tables' sizes. Return whether more remain."""
         history = log.history
-        # Compatibility with data of 2fed12b: it counted all changes of the catalog as one table.
+        # Compatibility with data of 0.2.0: it counted all changes of the catalog as one table.
         if history.format < FORMAT:
             history.reset_sizes()
         first = max(history.counted_index + 1, log.first_stored_index)
