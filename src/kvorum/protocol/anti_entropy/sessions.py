@@ -619,13 +619,15 @@ class AntiEntropy(Task):
         session.comparisons = self.lag.comparisons if thorough else []
         session.is_diff_required = thorough
         session.diff_predates_connection = False
+        # Records from another region spread at once, or the other owners would fetch them too.
+        is_spreading = not session.is_remote and self._transfers.inflow.is_link_slow
         diff = MerkleDiff(
             self._reader,
             session.member,
             session.busy_leaves,
             self._number,
             spans,
-            thorough or self._is_resyncing(session),
+            thorough or is_spreading or self._is_resyncing(session),
             self.resume,
             self._first_partition(session, is_catching_up),
         )
