@@ -1,7 +1,8 @@
 """One name is one table, however its creations overlap or miss each other."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from random import Random
 
 import pytest
 
@@ -9,6 +10,7 @@ import kvorum
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import NO_TABLE, TableSettings
+from kvorum.protocol.tables.table_voters import TableVoters
 from kvorum.testing import Cluster
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitQuery
@@ -138,6 +140,36 @@ def test_drop_cannot_delete_a_table_that_the_other_side_creates_later(resolution
         smaller.table("t").put("k", b"x")
         assert larger.table("t").get("k").value == b"x"
         assert len(named(cluster, "old")) == 1
+
+
+def lost_tables(seed):
+    """Create and drop new names on random sides of a network partition, and return the tables that
+    lack a write although they were created after their last drop.
+    """
+    random, written = Random(seed), set()
+    with Cluster(nodes=5, seed=seed) as cluster:
+        clients = [kvorum.connect(cluster.address(one), only_given=True) for one in "abcde"]
+        nodes, size = "".join(random.sample("abcde", 5)), random.randrange(1, 3)
+        cluster.partition(nodes[:size], nodes[size:], at_once=random.random() < 0.3)
+        for name in ("t1", "t2", "t3", "t4"):
+            first, second = random.sample(clients, 2)
+            with suppress(kvorum.QuorumNotMet, kvorum.OutcomeUnknown):
+                first.create_table(name, resolution="lww")
+                first.drop_table(name)
+                second.create_table(name, resolution="lww")
+                second.table(name).put("k", b"x", w=1)
+                written.add(name)
+        cluster.heal()
+        client = cluster.client()
+        existing = {table.name for table in client.tables()}
+        return [one for one in written if one not in existing or not client.table(one).get("k")]
+
+
+@pytest.mark.long
+def test_no_table_is_lost_to_an_earlier_drop_unless_a_minority_may_create_it(monkeypatch):
+    assert not any(map(lost_tables, range(1, 9)))
+    monkeypatch.setattr(TableVoters, "are_majority", lambda self, members: True)
+    assert any(map(lost_tables, range(1, 9)))
 
 
 def follow(table):
