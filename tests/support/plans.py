@@ -4,6 +4,8 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+import msgspec
+
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import CUTS, MILLISECOND, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import REGION_DELAYS_MS, REGIONS, draw_regions
@@ -224,7 +226,10 @@ def draw_expiring(seed: int) -> Plan:
 def draw_slow_links(seed: int) -> Plan:
     """Return a plan with the usual faults, in which a value needs up to 0.1 s to leave its host."""
     plan = draw_atomic(seed) if seed % 2 else draw_plan(seed)
-    return replace(plan, bandwidth=2_000_000, value_bytes=25_000, work=plan.work[::4])
+    # A record with four siblings needs 0.4 s for each hop, so no read of it fits a short timeout.
+    config = msgspec.structs.replace(plan.config, request_timeout_ms=3_000)
+    work = plan.work[::4]
+    return replace(plan, config=config, bandwidth=2_000_000, value_bytes=25_000, work=work)
 
 
 def draw_frozen_node(seed: int, lww: bool = False) -> Plan:

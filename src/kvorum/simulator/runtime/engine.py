@@ -1,14 +1,24 @@
 """The storage engine of a simulated machine, and the ways in which it can fail or lie."""
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
 
-from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG, SPACE_RECORDS
+from kvorum.model.keyspace import BEYOND_HINTS, KEY_SUMMARY, SPACE_LOG, SPACE_RECORDS
 from kvorum.overrides import override
+from kvorum.protocol.replicas.record_summary import STALE_LEAVES
 from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, EngineStats, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
+
+# The summary's flags of stale leaves take 64 KiB on a disk of any size. They take no simulated
+# space, because the simulated reserve is only an eighth of the smallest real one.
+_STALE_FLAGS: Final = KEY_SUMMARY + b"/" + STALE_LEAVES
+
+
+def _size_of(rows: Iterable[tuple[bytes, bytes]]) -> int:
+    return sum(len(key) + len(value) for key, value in rows if not key.startswith(_STALE_FLAGS))
 
 
 class SimulatedEngine(DurableMemoryEngine):
@@ -105,11 +115,11 @@ class SimulatedEngine(DurableMemoryEngine):
                     self.replaced_rows[key] = self.records[key]
         disk = self._machine.disk
         # Like a real engine, this one writes the new records before it frees the old ones.
-        if disk.capacity and not disk.check_capacity(sum(len(k) + len(v) for k, v in puts)):
+        if disk.capacity and not disk.check_capacity(_size_of(puts)):
             raise EngineFull("No space left on device")
         super().commit(drops, deletes, puts)
         if disk.capacity:
-            disk.engine_bytes = sum(map(len, self.records)) + sum(map(len, self.records.values()))
+            disk.engine_bytes = _size_of(self.records.items())
 
     @override
     def stats(self) -> EngineStats:
