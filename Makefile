@@ -109,6 +109,7 @@ mutate: setup
 
 system-packages:
 	@scripts/system-packages
+	@scripts/lambda-emulator
 
 torture: setup
 	KVORUM_REQUIRE=all KVORUM_HYPOTHESIS_PROFILE=long KVORUM_FIRST_SEED=$(FROM) \

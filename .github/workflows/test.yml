@@ -33,6 +33,11 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
         if: matrix.stages == 'kubernetes'
+      - uses: actions/setup-go@v6
+        if: matrix.stages == 'processes'
+        with:
+          go-version: stable
+          cache: false
       - run: .ci/run ${{ matrix.stages }}
 
   posix:

@@ -18,6 +18,7 @@ QUICK = {
     "test_data_editors.py",
     "test_http_clients.py",
     "test_internal_errors.py",
+    "test_lambda_invoke.py",
     "test_restarts.py",
     "test_rights.py",
     "test_runbooks_coverage.py",

@@ -36,9 +36,10 @@ from kvorum.triggers.source_table import find_table
 from kvorum.triggers.sources import dynamodb_stream
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Start
+from kvorum.triggers.targets.http_endpoint import TargetUrl
 from kvorum.triggers.targets.signature import signature_of, signing_keys
 from kvorum.triggers.targets.target import Rejected
-from kvorum.triggers.targets.webhook import WebhookTarget, WebhookUrl, retry_after_seconds
+from kvorum.triggers.targets.webhook import WebhookTarget, retry_after_seconds
 from tests.support.command_line import kvorum as command
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import KVORUM
@@ -342,7 +343,7 @@ def test_https_webhook_with_a_wrong_certificate_receives_nothing_and_counts_as_a
     client.create_table("accounts", resolution="atomic")
     source = source_for(client, "accounts", "crm", kvorum.JSON, Start())
     with https_webhook(host, tmp_path, monkeypatch, is_trusted=is_trusted) as (url, requests):
-        target = WebhookTarget(WebhookUrl.parse(url), [b"key"], source, timeout_seconds=60)
+        target = WebhookTarget(TargetUrl.parse(url), [b"key"], source, timeout_seconds=60)
         with pytest.raises(kvorum.Later, match="certificate verify failed"):
             target.deliver([Event(b"ann", b"", "1", (b"1",))])
     assert requests == []
@@ -352,7 +353,7 @@ def test_response_is_read_if_the_receiver_closes_before_the_body_is_sent(client)
     client.create_table("pages", resolution="atomic")
     source = source_for(client, "pages", "t", kvorum.TEXT, Start())
     with webhook(lambda headers, body: 204) as url:
-        target = WebhookTarget(WebhookUrl.parse(url), [b"key"], source, timeout_seconds=60)
+        target = WebhookTarget(TargetUrl.parse(url), [b"key"], source, timeout_seconds=60)
         with pytest.raises(Rejected, match=" 413 "):
             target.deliver([Event(b"page", b"", "1", (b"x" * 20_000_000,))])
 

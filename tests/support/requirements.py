@@ -28,6 +28,9 @@ CONDA_PYTHON = (
 )
 KUBERNETES_PROGRAMS = os.environ.get("KVORUM_TEST_KUBERNETES", "/opt/kvorum-kubernetes") + "/bin"
 EVENTSOURCE = os.environ.get("KVORUM_TEST_NODE", "/opt/kvorum-node") + "/node_modules/eventsource"
+LAMBDA_FOLDER = os.environ.get("KVORUM_TEST_LAMBDA", "/opt/kvorum-lambda")
+LAMBDA_EMULATOR = LAMBDA_FOLDER + "/aws-lambda-rie"
+LAMBDA_RUNTIME = LAMBDA_FOLDER + "/node_modules/aws-lambda-ric/bin/index.mjs"
 # The variable with the folder of the running control plane (see ``tests/support/kubernetes``).
 KUBERNETES_STATE = "KVORUM_TEST_CONTROL_PLANE"
 
@@ -133,6 +136,12 @@ CHECKS: dict[str, Check] = {
     "go": _runs("go version"),
     "node": _runs("node --version"),
     "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
+    # The emulator cannot be tried, because it starts its server even with --help.
+    "lambda-emulator": lambda: (
+        _try("node", "--check", LAMBDA_RUNTIME)
+        if shutil.which(LAMBDA_EMULATOR)
+        else "run scripts/lambda-emulator"
+    ),
     "mariadb": _check_mariadb,
     "haproxy": lambda: _try(HAPROXY, "-v"),
     "newest-haproxy": lambda: _try(NEWEST_HAPROXY, "-v"),

@@ -16,7 +16,7 @@ from kvorum.triggers.sources.source import Start
 from kvorum.triggers.state_tables import check_name
 from kvorum.triggers.targets.event_filter import compile_filters
 from kvorum.triggers.targets.function import FunctionTarget, check_handler
-from kvorum.triggers.targets.lambda_handler import LambdaTarget
+from kvorum.triggers.targets.lambda_handler import LambdaTarget, PythonFunction
 from kvorum.triggers.targets.target import Target
 
 
@@ -82,7 +82,7 @@ def run_trigger(
     source = source_for(client, table_name, name, codec, Start(anew, skip_existing))
     target: Target
     if format == "lambda":
-        target = LambdaTarget(function, source, TIMEOUT_SECONDS, predicates)
+        target = LambdaTarget(PythonFunction(function, name, TIMEOUT_SECONDS), source, predicates)
     else:
         target = FunctionTarget(function, source, batch)
     pacing = Pacing(client, stop or threading.Event())

@@ -35,11 +35,13 @@ from kvorum.triggers.sources.source import Source, Start
 from kvorum.triggers.state_tables import check_name
 from kvorum.triggers.targets.event_filter import compile_filters
 from kvorum.triggers.targets.function import FunctionTarget, check_handler
-from kvorum.triggers.targets.lambda_handler import LambdaTarget
+from kvorum.triggers.targets.http_endpoint import TargetUrl
+from kvorum.triggers.targets.lambda_handler import LambdaTarget, PythonFunction
+from kvorum.triggers.targets.lambda_invoke import InvokedFunction, invoke_url
 from kvorum.triggers.targets.signature import signing_keys
 from kvorum.triggers.targets.target import Target
 from kvorum.triggers.targets.watchdog import WatchedTarget
-from kvorum.triggers.targets.webhook import WebhookTarget, WebhookUrl
+from kvorum.triggers.targets.webhook import WebhookTarget
 
 CODECS: Final[dict[str, Codec[Any]]] = {"json": JSON, "text": TEXT, "bytes": BYTES}
 
@@ -66,10 +68,12 @@ class TargetOptions(NamedTuple):
     url: Annotated[
         str,
         "--url URL",
-        "Post the changes to this URL as a JSON list, instead of calling a function.",
+        "Post the changes to this URL as a JSON list, instead of calling a Python function. With "
+        "`--format lambda`, this is the URL of Lambda's Invoke API, as served by the runtime "
+        "interface emulator or by `sam local start-lambda`.",
     ] = ""
     secret_file: Annotated[
-        str, "--secret-file FILE", "The file with the secret that signs the requests to --url."
+        str, "--secret-file FILE", "The file with the secret that signs the requests to a webhook."
     ] = ""
     format: Annotated[
         Literal["change", "lambda"],
@@ -148,11 +152,11 @@ def trigger(
         raise UsageError("--filter applies to Lambda events, so it needs --format lambda")
     flush_each_line()
     with ExitStack() as stack:
-        if target.format == "lambda":
+        if target.format == "lambda" and target.call:
             stack.enter_context(lambda_runtime(name))
         try:
             check_name(name)
-            make_target = _webhook(target) if target.url else _function(target)
+            make_target = _target(target)
             codec = _codec(values)
         except BadRequest as error:
             raise SettingsInvalid(str(error)) from None
@@ -177,14 +181,27 @@ def trigger(
     out.json({"handled": result.handled, "dead_letters": result.dead_letters})
 
 
-def _webhook(options: TargetOptions) -> Callable[[Source], Target]:
+def _target(options: TargetOptions) -> Callable[[Source], Target]:
+    """Check the options, and return a function that creates their target."""
+    if not options.url:
+        return _function(options)
     if options.call:
         raise UsageError("--call and --url cannot be combined; run a separate trigger for each")
-    if options.format == "lambda":
-        raise UsageError("--format lambda needs --call; a webhook always receives a JSON list")
+    return _invoke_api(options) if options.format == "lambda" else _webhook(options)
+
+
+def _invoke_api(options: TargetOptions) -> Callable[[Source], Target]:
+    if options.secret_file:
+        raise UsageError("--secret-file applies only to a webhook, so omit it or --format lambda")
+    filters = compile_filters(options.filters or [])
+    function = InvokedFunction(invoke_url(options.url), options.timeout)
+    return lambda source: LambdaTarget(function, source, filters)
+
+
+def _webhook(options: TargetOptions) -> Callable[[Source], Target]:
     if not options.secret_file:
         raise UsageError("--url needs --secret-file, so that the receiver can verify the requests")
-    url = WebhookUrl.parse(options.url)
+    url = TargetUrl.parse(options.url)
     with using(f"--secret-file {options.secret_file}"):
         keys = signing_keys(read_file(options.secret_file))
     return lambda source: WebhookTarget(url, keys, source, options.timeout)
@@ -202,7 +219,8 @@ def _function(options: TargetOptions) -> Callable[[Source], Target]:
     def make_target(source: Source) -> Target:
         target: Target
         if options.format == "lambda":
-            target = LambdaTarget(function, source, options.timeout, filters)
+            handler = PythonFunction(function, source.name, options.timeout)
+            target = LambdaTarget(handler, source, filters)
         else:
             target = FunctionTarget(function, source, options.batch)
         return WatchedTarget(target, options.timeout, _exit_at_once)

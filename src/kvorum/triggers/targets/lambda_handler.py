@@ -5,6 +5,7 @@ import os
 import sys
 import time
 import uuid
+from abc import ABC, abstractmethod
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -72,24 +73,47 @@ class LambdaContext:
         sys.stdout.flush()
 
 
+class LambdaFunction(ABC):
+    """The code that receives Lambda events. ``lambda_invoke.py`` calls it in another process."""
+
+    @abstractmethod
+    def invoke(self, event: dict[str, Any]) -> object:
+        """Return the handler's result. Raises as ``Target.deliver`` does."""
+
+    def close(self) -> None:
+        """Release the function's resources."""
+
+
+class PythonFunction(LambdaFunction):
+    """Calls ``handler(event, context)`` in this process."""
+
+    def __init__(self, handler: Callable[..., object], name: str, timeout_seconds: float) -> None:
+        self._handler = Handler(handler)
+        self._name = name
+        self._timeout_seconds = timeout_seconds
+
+    @override
+    def invoke(self, event: dict[str, Any]) -> object:
+        return self._handler(event, LambdaContext(self._name, self._timeout_seconds))
+
+    @override
+    def close(self) -> None:
+        self._handler.close()
+
+
 class LambdaTarget(Target):
-    """Calls ``handler({"Records": [...]}, context)``, and honors ``batchItemFailures``."""
+    """Invokes a function with ``{"Records": [...]}``, and honors ``batchItemFailures``."""
 
     def __init__(
-        self,
-        function: Callable[..., object],
-        source: Source,
-        timeout_seconds: float,
-        filters: Sequence[Predicate],
+        self, function: LambdaFunction, source: Source, filters: Sequence[Predicate]
     ) -> None:
         if source.has_siblings:
             raise BadRequest(
                 "the 'lambda' format cannot express the siblings (concurrent values of one key) "
                 f"that the table {source.table} can have; use a plain function or a webhook"
             )
-        self._handler = Handler(function)
+        self._function = function
         self._source = source
-        self._timeout_seconds = timeout_seconds
         self._filters = filters
 
     @override
@@ -106,8 +130,7 @@ class LambdaTarget(Target):
     def deliver(self, events: Sequence[Event]) -> None:
         records = [self._record_of(event) for event in events]
         numbers = [record["dynamodb"]["SequenceNumber"] for record in records]
-        context = LambdaContext(self._source.name, self._timeout_seconds)
-        _raise_failures(self._handler({"Records": records}, context), numbers)
+        _raise_failures(self._function.invoke({"Records": records}), numbers)
 
     def _record_of(self, event: Event) -> dict[str, Any]:
         if not event.stream_record:
@@ -150,7 +173,7 @@ class LambdaTarget(Target):
 
     @override
     def close(self) -> None:
-        self._handler.close()
+        self._function.close()
 
 
 def _raise_failures(response: object, numbers: list[str]) -> None:
