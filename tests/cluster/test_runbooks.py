@@ -47,7 +47,7 @@ RELEASES = Path(__file__).parents[1] / "compatibility" / "releases"
 FAILOVER = "failover.md"
 RESTORE = "restore.md"
 UPGRADE = "upgrade.md"
-NEW_VERSION = "0.5.0"  # The version to which that page upgrades.
+NEW_VERSION = "new"  # What that page calls the release to which it upgrades.
 EXAMPLE_TIME = "2026-12-20 14:31:59"
 
 
@@ -189,7 +189,7 @@ def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
         # That release has no `status --check`, and refuses these commands until it is ready.
         for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):
             site.run(f"until kvorum {command}; do ((SECONDS < {TIMEOUT_SECONDS})) || exit 1; done")
-        site.follow(UPGRADE, "Prepare", skipping=[2, 5])  # Step 5 is for rolling upgrades.
+        site.follow(UPGRADE, "Prepare", skipping=[2, 6, 7])  # 6 and 7 are for rolling upgrades.
         site.follow(UPGRADE, "Upgrade each node")  # Each step runs on all three machines.
         site.follow(UPGRADE, "Finish")
         with site.connect(EU) as client:

@@ -35,7 +35,7 @@ KEYS = [f"old {number}" for number in range(50)]
 def site(tmp_path: Path) -> Iterator[Site]:
     """A site on which today's release is installed."""
     with Site(tmp_path) as machines:
-        machines.install("0.5.0")
+        machines.install("new")
         yield machines
 
 

@@ -46,7 +46,7 @@ ADD_USER = "kvorum user add shop --write default --monitor"
 def site(tmp_path: Path) -> Iterator[Site]:
     """A site on which today's release is installed."""
     with Site(tmp_path) as machines:
-        machines.install("0.5.0")
+        machines.install("new")
         yield machines
 
 
@@ -214,7 +214,7 @@ def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_wor
 
     def check_clients() -> None:
         """The commands of both releases log in with the current file, and with a URL."""
-        for program in (old, "/opt/kvorum-0.5.0/bin/kvorum"):
+        for program in (old, "/opt/kvorum-new/bin/kvorum"):
             for login in ("", f"KVORUM_SECURE= KVORUM_NODES='{newest_url(site)}'"):
                 assert site.run(f"{login} {program} get alice").strip() == "book"
 
@@ -223,7 +223,7 @@ def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_wor
 
     with Site(tmp_path) as site:
         site.install("old", tmp_path / "old")
-        site.install("0.5.0")
+        site.install("new")
         site.create_cluster(three_nodes("abc", 0))
         site.run(WAIT_UNTIL_HEALTHY)
         for command in ("kvorum put alice book", ADD_USER):
@@ -234,7 +234,7 @@ def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_wor
         site.follow(SECURITY, ROTATE, by_hand=reload, skipping=range(3, 8))
         check_clients()
 
-        site.run("export PATH=/opt/kvorum-0.5.0/bin:$PATH")
+        site.run("export PATH=/opt/kvorum-new/bin:$PATH")
         for machine in range(3):
             site.follow("upgrade.md", "Upgrade each node", machines=[machine])
             check_clients()

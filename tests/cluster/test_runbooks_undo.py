@@ -49,7 +49,7 @@ def test_one_undo_repairs_exactly_the_damaged_records_while_writes_continue(tmp_
     keys = [f"{'eu' if number < 2 * DAMAGED else 'us'}-{number}" for number in range(RECORDS)]
     expected = {key: f"order {key}".encode() for key in keys}
     with Site(tmp_path) as site:
-        site.install("0.5.0")
+        site.install("new")
         site.create_cluster({"a": EU})
         with site.connect(EU) as client:
             client.create_table("orders")

@@ -7,6 +7,7 @@ directory with a compiled 0.4.0, which otherwise runs from its stored source as 
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -23,7 +24,7 @@ from tests.compatibility.make import extract
 from tests.compatibility.release_order import NAMES, RELEASES
 from tests.support.network.machine_load import TABLES, WRONG_VALUE
 from tests.support.network.machines import OPERATOR, Servers, empty_servers
-from tests.support.processes.runbooks import commands_in, steps_in
+from tests.support.processes.runbooks import commands_in, sections_of, steps_in
 from tests.support.processes.traffic import Program
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
@@ -33,6 +34,7 @@ pytestmark = [requires("root", "namespaces"), pytest.mark.timeout(3600)]
 CORES = int(os.environ.get("KVORUM_TEST_DRILL_CORES", "4"))
 FIRST_THREE = ("m1", "m2", "m3")
 SETUP = "Set up the cluster"
+UPGRADE = "upgrade.md"
 TIMEOUT_SECONDS = 180.0
 # A restore has every write that was acknowledged more than this long before its time.
 RESTORE_MARGIN_SECONDS = 2
@@ -203,12 +205,35 @@ def upgrade_three_machines(servers: Servers, drill: Drill) -> None:
     three = dict.fromkeys(FIRST_THREE, CORES)
     with drill.step("zones", **three):
         assert "replicas share a machine" in servers.run("kvorum status --check", exit_code=1)
-        servers.follow("Spread the replicas over the machines", 1, 2, page="upgrade.md")
+        servers.follow("Prepare the machines of 0.4.0", 1, 2, 3, page=UPGRADE)
 
-    for name in FIRST_THREE:
+    order = machines_by_voters(servers)
+    servers.run(command_for(order[0], *commands_in(steps_in(UPGRADE, "Prepare")[7])))
+    for name, following in zip(order, [*order[1:], order[0]], strict=True):
         with drill.step(f"upgrade of {name}", **three):
+            stop, switch, start, check = commands_in(sections_of(UPGRADE)["Upgrade each node"])
+            servers.run(command_for(name, stop))
+            assert switch.startswith("ln ")
             del servers.releases[name]
-            servers.run(f"systemctl restart kvorum@{name}")
+            servers.run(command_for(name, start))
+            servers.run(command_for(following, check))
+
+    with drill.step("end of the upgrade", **three):
+        servers.follow("Finish", 1, 3, page=UPGRADE)
+
+
+def machines_by_voters(servers: Servers) -> list[str]:
+    """Choose the order of an upgrade as the manual's reader does, from the printed table."""
+    [command] = commands_in(steps_in(UPGRADE, "Prepare")[6])
+    rows = [line.split() for line in servers.run(command).splitlines()]
+    voters = Counter(row[0].partition("-")[0] for row in rows if "yes" in row)
+    assert voters.total() == 3
+    return sorted(FIRST_THREE, key=lambda name: -voters[name])
+
+
+def command_for(machine: str, command: str) -> str:
+    """Adapt a command that the manual shows for the node a or b."""
+    return re.sub(r"(kvorum@|--check )[ab]\b", rf"\g<1>{machine}", command)
 
 
 def maintain_three_machines(servers: Servers, drill: Drill) -> None:

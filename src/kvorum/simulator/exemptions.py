@@ -77,7 +77,7 @@ class Exemption(Enum):
     )
     # Replicas that an older release has put on one machine, until ``kvorum spread`` has run.
     OLDER_PLACEMENT = Limit(
-        "concepts.md#machines-and-zones",
+        "operate/upgrade.md#spread-the-replicas-over-the-machines",
         "stay where they are until you run `kvorum spread`",
     )
 
