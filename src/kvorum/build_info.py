@@ -11,7 +11,7 @@ PURE: Final = "pure Python"
 BUILD: Final = "compiled" if ACTIVE.is_compiled else PURE
 SOFTWARE: Final = f"kvorum {__version__} ({BUILD})"  # Nodes report this to peers and clients.
 COMPILE_ADVICE: Final = (
-    "Pure Python needs two to three times the CPU time of the compiled build. For production, "
+    "Pure Python needs much more CPU time than the compiled build. For production, "
     "run `kvorum compile` and restart the node."
 )
 

@@ -207,7 +207,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "compile": Command(
             "kvorum.cli.node.compile:compile",
-            "Compile this installation, so that nodes and clients need about half the CPU time.",
+            "Compile this installation, so that nodes and clients need much less CPU time.",
             needs_posix=True,
         ),
         "settings": Command(

@@ -22,7 +22,7 @@ Jobs = Annotated[
 
 
 def compile(jobs: Jobs = None) -> None:
-    """Compile this installation, so that nodes and clients need about half the CPU time.
+    """Compile this installation, so that nodes and clients need much less CPU time.
 
     This takes a few minutes. It needs the extra [compile], a C compiler (the variable CC selects
     one) and Python's headers. The result is checked before it is installed. If the command fails or
