@@ -34,6 +34,7 @@ nav:
       - Changelog: CHANGELOG.md
   - Write an application:
       - Data modeling: data.md
+      - Flask and Django: frameworks.md
       - Change feeds and consumers: changes.md
       - Triggers: triggers.md
       - Lookups and cascading deletes: lookups.md
@@ -71,6 +72,7 @@ nav:
       - Python client: reference/python.md
       - HTTP API: reference/http.md
       - DynamoDB API in detail: reference/dynamodb.md
+      - Expiry and clocks: reference/expiry.md
       - Settings: reference/settings.md
       - Metrics: reference/metrics.md
       - Log events: reference/events.md

@@ -5,8 +5,9 @@ are its expected output. Runs of spaces are treated as equal, and ``...`` matche
 the text after ``ok:``, because any two replicas may acknowledge first. All durations below a
 second, such as ``0.4 s``, are equal too.
 
-``kvorum up`` and commands that end with ``&`` run in the background until the end of the document.
-The default ports (7401, 7481, 7491 and the following ones) are replaced by free ports.
+``kvorum up``, ``kvorum dynamodb`` and commands that end with ``&`` run in the background until the
+end of the document, and ``export`` applies until then. The default ports (7401, 7481, 7491 and the
+following ones, and 8000) are replaced by free ports.
 
 A ``python`` block is run as a program, and its ``# prints`` comments give the expected output. A
 block that begins with a file name, such as ``# shop.py``, is saved to that file instead.
@@ -14,12 +15,14 @@ block that begins with a file name, such as ``# shop.py``, is saved to that file
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from importlib import import_module
 from pathlib import Path
 from typing import Self
 
@@ -140,6 +143,12 @@ class Shell:
             ports = f"--port {self.port} --admin-port {self.admin_port}"
             ports += f" --http-port {self.http_port}"
             self.start(f"exec {command.text} {ports}", "Ready.")
+        elif command.text == "kvorum dynamodb":
+            ports = self._with_ports("--port 7401 --admin 127.0.0.1:7491 --listen 127.0.0.1:8000")
+            self.start(f"exec {command.text} {ports}", "listening_dynamodb")
+        elif command.text.startswith("export "):
+            assignments = shlex.split(self._with_ports(command.text))[1:]
+            self.environment |= dict(word.split("=", 1) for word in assignments)
         elif command.text.endswith("&"):
             log = re.search(r"2> (\S+)", command.text)
             self.start(
@@ -184,6 +193,7 @@ class Shell:
 
     def _with_ports(self, text: str) -> str:
         firsts = {"740": self.port, "748": self.http_port, "749": self.admin_port}
+        text = text.replace("127.0.0.1:8000", f"127.0.0.1:{self.http_port}")
         return USUAL_PORTS.sub(lambda usual: str(firsts[usual[1]] + int(usual[2]) - 1), text)
 
     def program(self, text: str) -> None:
@@ -215,8 +225,10 @@ class Shell:
 
 # The pages of the manual whose code blocks are run, with the minimum number of blocks.
 PAGES_WITH_BLOCKS = {
-    "docs/tutorial.md": 15,
-    "docs/data.md": 11,
+    "docs/tutorial.md": 21,
+    "docs/data.md": 15,
+    "docs/frameworks.md": 4,
+    "docs/dynamodb.md": 6,
     "docs/changes.md": 3,
     "docs/triggers.md": 8,
     "docs/lookups.md": 10,
@@ -307,6 +319,22 @@ def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub and MkDocs generate for the headings of a page."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.M)
     return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("module", ["kvorum", "kvorum.triggers", "kvorum.testing"])
+def test_every_exported_name_is_in_the_python_reference(module: str) -> None:
+    page = (ROOT / "docs" / "reference" / "python.md").read_text(encoding="utf-8")
+    # A name counts only if it begins a code span outside of the examples.
+    named = set(re.findall(r"`(?:kvorum\.)?(\w+)[^`\n]*`", FENCE.sub("", page)))
+    exported = import_module(module).__all__
+    assert exported
+    assert sorted(set(exported) - named) == []
+
+
+def test_index_says_what_each_page_is_for() -> None:
+    entries = re.findall(r"^- .*", (ROOT / "docs" / "README.md").read_text(encoding="utf-8"), re.M)
+    assert entries
+    assert [entry for entry in entries if not re.search(r"\.md\): \S", entry)] == []
 
 
 def test_every_log_event_is_documented() -> None:
