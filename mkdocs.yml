@@ -58,6 +58,7 @@ nav:
       - Upgrade and rollback: operate/upgrade.md
       - Monitoring: operate/monitor.md
       - Storage engines: operate/engines.md
+      - The layout of records: operate/layout.md
       - Operating systems: operate/systems.md
   - Handle failures:
       - Availability: operate/availability.md

@@ -102,6 +102,11 @@ def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site
         assert (migrated.engine, migrated.start_count) == ("rocksdb", first.start_count + 3)
         wait_until_stored(site, "a")
 
+        site.follow("layout.md", "Convert back")
+        assert {status(site, name).layout for name in "abc"} == {"ring"}
+        site.follow("layout.md", "Convert a cluster")
+        assert {status(site, name).layout for name in "abc"} == {"table"}
+
         site.follow(CLUSTER, "Replace a node", machines=[0])
         assert status(site, "a").start_count == 1
         wait_until_stored(site, "a")

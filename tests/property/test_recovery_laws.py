@@ -76,7 +76,7 @@ class CrashingNode:
                 if random.random() < 0.6 and buffer.freeze():
                     self.write()  # These writes arrive while the frozen memtable is being flushed.
                     assert sync_now(buffer)
-                    commit = flush.MemtableFlush(buffer.engine, buffer.flushable)
+                    commit = flush.MemtableFlush(buffer.layout, buffer.flushable)
                     while not commit.done:
                         commit.commit_chunk()
                     buffer.retire()
@@ -168,7 +168,7 @@ def test_check_catches_a_summary_that_is_committed_after_the_records(
         summary, self._summary = self._summary, None
         commit_chunk(self)
         if self.done and summary is not None:
-            self._engine.commit(*summary)
+            self._layout.engine.commit(*summary)
         self._summary = summary
 
     monkeypatch.setattr(flush.MemtableFlush, "commit_chunk", commit_summary_last)

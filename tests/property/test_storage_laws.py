@@ -232,7 +232,7 @@ class StoreAgainstDict:
             if frozen is None:
                 return
             if self.flush is None:
-                self.flush = MemtableFlush(self.engine, frozen)
+                self.flush = MemtableFlush(self.store.buffer.layout, frozen)
             if not self.flush.done:
                 self.flush.commit_chunk()
             else:

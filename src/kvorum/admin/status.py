@@ -191,6 +191,13 @@ def damage_text(answer: StatusAnswer, damage: DamageStatus) -> str:
     )
 
 
+def conversion_text(answer: StatusAnswer) -> str:
+    """Describe a node's conversion of its layout, to be shown after the node's name."""
+    text = f"is converting to the {answer.layout} layout: {answer.converted_percent}%"
+    obstacle = answer.conversion_obstacle
+    return f"{text}, paused because {obstacle}" if obstacle else text
+
+
 def certificate_text(answer: StatusAnswer) -> str:
     return f"has TLS files that must be corrected before it restarts: {answer.certificate_problem}"
 

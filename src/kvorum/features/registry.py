@@ -12,6 +12,7 @@ from kvorum.features.backup.reader import BackupReader
 from kvorum.features.backup.run_writer import RunWriter
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.hot_keys.feature import HotKeys
+from kvorum.features.layout_conversion import LayoutConversion
 from kvorum.features.listing.list_keys import KeyListing
 from kvorum.features.listing.record_pages import RecordPages
 from kvorum.features.load.feature import LoadMonitor
@@ -45,4 +46,5 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     LoadMonitor,
     SlowPeers,
     HotKeys,
+    LayoutConversion,
 )

@@ -23,6 +23,9 @@ SPACE_ASIDE: Final = b"\x04"
 SPACE_LOG: Final = b"\x05"
 SPACE_DUE: Final = b"\x06"  # The rows of ``protocol/replicas/due_index.py``.
 BEYOND_DUE: Final = b"\x07"
+# The records of a store with the table layout. Only ``storage/layout.py`` sees these keys.
+SPACE_BY_TABLE: Final = b"\x07"
+BEYOND_BY_TABLE: Final = b"\x08"
 
 # Keys of the storage layer. The first holds the id of the data directory (8 bytes), and the node's
 # start count (u64) when the engine was last opened.

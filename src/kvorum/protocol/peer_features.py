@@ -40,6 +40,11 @@ class PeerFeatures:
         """Return whether a member is known not to handle a type of message."""
         return member in self._welcomes and not self.handles(member, kind)
 
+    def layout_of(self, member: int) -> str:
+        """Return the layout that a member had at the last handshake, or "" if there was none."""
+        welcome = self._welcomes.get(member)
+        return "" if welcome is None else welcome.layout
+
     def lacks_option(self, member: int, name: str) -> bool:
         """Return whether a member is known not to enforce an extra table option."""
         return member in self._welcomes and name not in self._welcomes[member].table_options

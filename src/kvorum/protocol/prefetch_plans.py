@@ -92,7 +92,7 @@ def _prefetch_run(core: Core, keys: list[bytes], wait: Wait) -> None:
     scan = Scan([(keys[0], keys[-1] + b"\0")], 1, False, 0)
 
     def fetch_keys() -> None:
-        if prefetcher.rows(*scan) != []:
+        if prefetcher.rows(scan) != []:
             for key in keys:
                 _fetch(core, key, wait)
 

@@ -11,8 +11,11 @@ from itertools import chain, filterfalse, pairwise
 from struct import Struct
 from typing import Final
 
-from kvorum.model.keyspace import KEY_FLUSHED, SPACE_GENERATIONS
-from kvorum.storage.engine import SCAN_BYTES, Engine
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
+from kvorum.model.keyspace import KEY_FLUSHED, SPACE_GENERATIONS, SPACE_HINTS, SPACE_RECORDS
+from kvorum.storage.engine import Engine
+from kvorum.storage.layout import RecordLayout
+from kvorum.storage.stored_keys import table_bound
 from kvorum.storage.write_buffer import (
     Memtable,
     MemtableState,
@@ -33,18 +36,24 @@ _flush_marker = Struct("<QQ")
 class MemtableFlush:
     """The flush of one frozen memtable. A step that has failed can be retried."""
 
-    def __init__(self, engine: Engine, frozen: Memtable) -> None:
+    def __init__(self, layout: RecordLayout, frozen: Memtable) -> None:
         assert frozen.state is not MemtableState.ACTIVE, "only a frozen memtable is flushed"
         assert all(first[1] < second[0] for first, second in pairwise(frozen.drops)), (
             "dropped ranges are sorted and disjoint"
         )
-        self._engine = engine
+        self._layout = layout
         self._frozen = frozen
         self._entries = frozen.entries
         self._summary = frozen.summary
-        self._drops = list(frozen.drops)
+        # The stored ranges of each drop, with the table id if the drop is confined to a table.
+        self._drops = [(b"", layout.stored_ranges(lo, hi)) for lo, hi in frozen.drops]
+        for table, ranges in frozen.table_drops.items():
+            stored = [(table_bound(table, lo), table_bound(table, hi)) for lo, hi in ranges]
+            self._drops.append((table, stored))
         # Flush the keys in sorted order, because page-based engines write sorted keys faster.
         self._keys: Iterator[bytes] = iter(frozen.order)
+        if layout.placement.is_by_table:
+            self._keys = _grouped_by_table(self._keys)
         # Reap generations come last. If the WAL is lost in mid-flush, a generation must not claim
         # that the engine is free of the deleted values that a reap round has removed.
         if last := frozen.order.between(
@@ -54,7 +63,7 @@ class MemtableFlush:
         self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
         self._remaining = len(frozen.entries)
         self.chunk_records = FLUSH_CHUNK_RECORDS.value
-        self._trusted = engine.capabilities.trusted
+        self._trusted = layout.engine.capabilities.trusted
         # The marker that records how far the write-ahead log has been flushed. It is committed with
         # the last chunk.
         self._marker = (
@@ -78,7 +87,7 @@ class MemtableFlush:
         If this raises `EngineFull` or `EngineFailed`, the chunk was not committed.
         """
         if self._summary is not None:
-            self._engine.commit(*self._summary)
+            self._layout.engine.commit(*self._summary)
             self._summary = None
         if self._drops:
             self._step_drop()
@@ -108,7 +117,7 @@ class MemtableFlush:
         last = not left and self._marker
         if last:
             puts.insert(0, (KEY_FLUSHED, self._marker))
-        self._engine.commit([], deletes, puts)
+        self._layout.commit(deletes, puts)
         self._chunk = []
         self._remaining = left
         if last:
@@ -125,23 +134,33 @@ class MemtableFlush:
         self._chunk.sort()
 
     def _step_drop(self) -> None:
-        """Delete one chunk of keys from the engine, in the first key range that is
-        to be dropped.
-        """
-        lo, hi = self._drops[0]
+        """Remove one chunk of rows from the engine, for the first of the remaining drops."""
+        table, ranges = self._drops[0]
         # Adjacent records share their pages, so these chunks need not shrink on a slow disk.
-        engine, limit = self._engine, FLUSH_CHUNK_RECORDS.value
-        # A remote engine has no connection to spare beside those of the read threads.
-        if engine.capabilities.read_threads and not engine.capabilities.remote:
-            rows = engine.scan_in_thread([(lo, hi)], limit, False, SCAN_BYTES)
+        ranges = self._layout.drop_chunk(ranges, FLUSH_CHUNK_RECORDS.value)
+        if ranges:
+            self._drops[0] = (table, ranges)
+            return
+        if table:
+            self._layout.forget_if_empty(table)
+        del self._drops[0]
+
+
+def _grouped_by_table(keys: Iterator[bytes]) -> Iterator[bytes]:
+    """Reorder sorted keys so that the records come in the order of their table keys."""
+    tables: dict[bytes, list[bytes]] = {}
+    following: list[bytes] = []
+    for key in keys:
+        if key < SPACE_RECORDS:
+            yield key
+        elif key < SPACE_HINTS:
+            tables.setdefault(key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET], []).append(key)
         else:
-            rows = engine.scan(lo, hi, limit)
-        if rows:
-            middle = rows[-1][0] + b"\0"
-            self._engine.commit([(lo, middle)], [], [])
-            self._drops[0] = (middle, hi)
-        if not rows or middle >= hi:
-            del self._drops[0]
+            following.append(key)
+            break
+    for table in sorted(tables):
+        yield from tables[table]
+    yield from chain(following, keys)
 
 
 def encode_flush_marker(start_count: int, position: int) -> bytes:
@@ -193,7 +212,7 @@ def drain(buffer: WriteBuffer) -> bool:
             return False
         if buffer.flushable is None:
             return False
-        flush = MemtableFlush(buffer.engine, frozen)
+        flush = MemtableFlush(buffer.layout, frozen)
         while not flush.done:
             flush.commit_chunk()
         buffer.retire()

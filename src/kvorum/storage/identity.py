@@ -33,6 +33,7 @@ import msgspec
 
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem
+from kvorum.storage.stored_keys import Layout
 from kvorum.storage.wal_replay import segment_number
 from kvorum.storage.wal_retention import Readers
 
@@ -44,6 +45,9 @@ FORMAT: Final = 1
 # The format version of an identity file that names the storage engine. This format is needed for
 # every engine except the default one.
 FORMAT_WITH_ENGINE: Final = 2
+# The format version of a directory whose engine may have rows under table keys (``layout.py``).
+# Releases up to 0.5.0 would not see those rows, and refuse this format.
+FORMAT_WITH_LAYOUT: Final = 3
 DEFAULT_ENGINE: Final = "lmdb"
 
 # The node generates a random value (nonce) each time it starts. The identity file keeps the nonces
@@ -96,6 +100,8 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     # The inode number of the directory, or 0 if it is unknown. In a copy, it remains that of the
     # original until the copy has been accepted (``protocol/health/rollbacks.py``).
     folder_inode: int = 0
+    # The layout that the records have, or are being converted to.
+    layout: Layout = Layout.RING
 
     @property
     def data_id(self) -> bytes:
@@ -172,10 +178,10 @@ def _verified_json(data: bytes, name: str) -> bytes:
             + IDENTITY_ADVICE
         )
     version = msgspec.json.decode(body, type=_FormatOnly).format
-    if version > FORMAT_WITH_ENGINE:
+    if version > FORMAT_WITH_LAYOUT:
         raise DirectoryRefused(
             f"the data directory has format {version}, written by a newer kvorum; this version "
-            f"reads formats up to {FORMAT_WITH_ENGINE}. Start the newer version."
+            f"reads formats up to {FORMAT_WITH_LAYOUT}. Start the newer version."
         )
     return body
 
@@ -212,8 +218,20 @@ def check_owner(identity: Identity, cluster_id: bytes, member_id: int, name: str
 
 def with_engine(identity: Identity, engine: str) -> Identity:
     """Return the identity updated to name a different storage engine."""
-    number = FORMAT if engine == DEFAULT_ENGINE else FORMAT_WITH_ENGINE
-    return msgspec.structs.replace(identity, format=number, engine=engine)
+    changed = msgspec.structs.replace(identity, engine=engine)
+    return changed if identity.format == FORMAT_WITH_LAYOUT else with_oldest_format(changed)
+
+
+def with_layout(identity: Identity, layout: Layout) -> Identity:
+    """Return the identity with the layout that the records are to have."""
+    number = FORMAT_WITH_LAYOUT if layout is Layout.TABLE else identity.format
+    return msgspec.structs.replace(identity, format=number, layout=layout)
+
+
+def with_oldest_format(identity: Identity) -> Identity:
+    """Return the identity of a directory that has nothing of the table layout."""
+    number = FORMAT if identity.engine == DEFAULT_ENGINE else FORMAT_WITH_ENGINE
+    return msgspec.structs.replace(identity, format=number)
 
 
 def read_clean_stop(files: FileSystem, identity: Identity) -> CleanStop | None:

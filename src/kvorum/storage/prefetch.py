@@ -100,9 +100,9 @@ class Prefetcher:
 
     def __init__(self, buffer: "WriteBuffer", start_read: StartRead) -> None:
         self._buffer = buffer
-        self._engine = buffer.engine
+        self._layout = buffer.layout
         self._start_read = start_read
-        self._is_remote = self._engine.capabilities.remote
+        self._is_remote = buffer.engine.capabilities.remote
         self._request_credit = 0
         self._next_credit = FIRST_CREDIT
         self._background_credit = 0
@@ -146,14 +146,14 @@ class Prefetcher:
         if (
             key in self._values
             or self._buffer.is_in_memory(key)
-            or not self._engine.get_may_wait(key)
+            or not self._layout.get_may_wait(key)
         ):
             self._spend_credit()
             return True
         read = self._running_gets.get(key)
         if read is None:
             read = self._running_gets[key] = _Read(now)
-            self._start_read(partial(self._engine.get_in_thread, key), partial(self._on_value, key))
+            self._start_read(partial(self._layout.get_in_thread, key), partial(self._on_value, key))
         self.background_waits += wait is None
         read.add(wait)
         return False
@@ -189,9 +189,8 @@ class Prefetcher:
         # flushes could keep a scan waiting forever.
         if any(read.result.serve(scan) is not None for read in reversed(self._windows)):
             return True
-        larger = Scan(
-            ahead or scan.runs, scan.limit * READ_AHEAD, scan.reverse, scan.most_bytes * READ_AHEAD
-        )
+        limit, most_bytes = scan.limit * READ_AHEAD, scan.most_bytes * READ_AHEAD
+        larger = Scan(ahead or scan.runs, limit, scan.reverse, most_bytes, scan.table)
         if ScanWindow(larger, []).serve(scan) is None:
             larger = larger._replace(runs=scan.runs)  # ``ahead`` does not include all runs.
         self.background_waits += wait is None
@@ -202,9 +201,7 @@ class Prefetcher:
         read = _Read()
         read.add(wait)
         self._running_scans[read] = larger
-        self._start_read(
-            partial(self._engine.scan_in_thread, *larger), partial(self._on_rows, read)
-        )
+        self._start_read(partial(self._layout.scan_in_thread, larger), partial(self._on_rows, read))
         return False
 
     # Finishing reads.
@@ -278,16 +275,16 @@ class Prefetcher:
             value: bytes | None = read.result
             return value
         has_rows = self._buffer.has_prefetched_rows
-        rows = self.rows([(key, key + b"\0")], 1, False, 0) if has_rows else None
+        rows = self.rows(Scan([(key, key + b"\0")], 1, False, 0)) if has_rows else None
         if rows is None:
-            return self._engine.get(key)
+            return self._layout.get(key)
         return rows[0][1] if rows else None
 
-    def rows(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows | None:
+    def rows(self, scan: Scan) -> Rows | None:
         """Return the engine's rows for a scan, or None if they have not been prefetched."""
         for read in reversed(self._windows):
             if read.is_usable:
-                rows: Rows | None = read.result.serve(Scan(runs, limit, reverse, most_bytes))
+                rows: Rows | None = read.result.serve(scan)
                 if rows is not None:
                     return rows
         return None

@@ -4,6 +4,7 @@ from bisect import bisect_left
 from typing import NamedTuple
 
 from kvorum.storage.engine import Ranges, Rows
+from kvorum.storage.stored_keys import only_table_between
 
 
 class Scan(NamedTuple):
@@ -13,6 +14,7 @@ class Scan(NamedTuple):
     limit: int
     reverse: bool
     most_bytes: int
+    table: bytes = b""  # If this is set, the result may lack the records of other tables.
 
 
 class ScanWindow:
@@ -22,6 +24,7 @@ class ScanWindow:
         self.size = sum([len(value) for _, value in rows])
         self._rows = rows[::-1] if scan.reverse else rows
         self._covered = scan.runs
+        self._table = scan.table
         if len(rows) >= scan.limit or self.size > scan.most_bytes:
             last = rows[-1][0]
             if scan.reverse:
@@ -31,6 +34,10 @@ class ScanWindow:
 
     def serve(self, scan: Scan) -> Rows | None:
         """Return what the engine would return for a scan, or None if that is not known."""
+        if self._table and self._table != (
+            scan.table or only_table_between(scan.runs[0][0], scan.runs[-1][1])
+        ):
+            return None
         rows: Rows = []
         size = 0
         for lo, hi in scan.runs:

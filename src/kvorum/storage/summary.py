@@ -49,10 +49,11 @@ from typing import Final, NamedTuple
 import msgspec
 from xxhash import xxh3_64
 
+from kvorum.model.key_hashing import TABLE_ID_BYTES, table_id_of
 from kvorum.model.keyspace import KEY_AMENDMENT, KEY_SUMMARY, SPACE_HINTS, SPACE_RECORDS
-from kvorum.storage.engine import Commit, Engine, EngineFailed, EngineFull, Ranges, Rows
+from kvorum.storage.engine import SCAN_BYTES, Commit, Engine, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.expected_rows import SECTION, ExpectedRows
-from kvorum.storage.wal_replay import DROP, PUT
+from kvorum.storage.wal_replay import DROP, DROP_TABLE_RANGE, PUT
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
 
 FORMAT: Final = 1
@@ -85,6 +86,13 @@ class RangeDrop(NamedTuple):
     hi: bytes
 
 
+class UnknownChange(NamedTuple):
+    """The removal of unreadable records somewhere in the range ``lo <= key < hi``."""
+
+    lo: bytes
+    hi: bytes
+
+
 class Amendment(NamedTuple):
     """Puts and deletes of records, and the logged value that describes their effect."""
 
@@ -92,7 +100,7 @@ class Amendment(NamedTuple):
     content: bytes
 
 
-Changes = Iterator[RecordChange | RangeDrop | Amendment]
+Changes = Iterator[RecordChange | RangeDrop | UnknownChange | Amendment]
 # A function that applies changes to a summary, and returns None if the result is unknown.
 UpdateSummary = Callable[[Summary, Changes], Summary | None]
 
@@ -198,7 +206,7 @@ class SummaryReplay:
 
     def begin_new_store(self) -> None:
         """Start from the summary of an empty store, provided that the engine is in fact empty."""
-        if not self._buffer.engine.scan(b"", SPACE_HINTS, 1):
+        if not self._buffer.layout.scan([(b"", SPACE_HINTS)], 1, False, 0, b""):
             self.stored = {}
 
     def read_summary(self, nonces: list[bytes]) -> None:
@@ -244,12 +252,17 @@ class SummaryReplay:
         keys: list[bytes] = []
         for index, (operation, key, value) in enumerate(tail):
             if index >= amended and not (index - amended) % READ_AHEAD_ENTRIES:
-                ahead = [entry[1] for entry in tail[index : index + READ_AHEAD_ENTRIES]]
+                entries = tail[index : index + READ_AHEAD_ENTRIES]
+                ahead = [entry[1] for entry in entries if entry[0] != DROP_TABLE_RANGE]
                 buffer.read_ahead([each for each in ahead if each.startswith(SPACE_RECORDS)])
             if operation == DROP:
                 lo, hi = max(key, SPACE_RECORDS), min(value, SPACE_HINTS)
                 if lo < hi:
                     yield RangeDrop(lo, hi)
+            elif operation == DROP_TABLE_RANGE:
+                yield from _table_removals(
+                    buffer, key[:TABLE_ID_BYTES], key[TABLE_ID_BYTES:], value
+                )
             elif key.startswith(SPACE_RECORDS):
                 if index < amended:
                     keys.append(key)
@@ -259,6 +272,18 @@ class SummaryReplay:
                 yield Amendment(keys, value)
                 keys = []
             buffer.apply_replayed(operation, key, value)
+
+
+def _table_removals(buffer: WriteBuffer, table: bytes, lo: bytes, hi: bytes) -> Changes:
+    """Yield the changes that dropping a range of a table makes. Amendments do not list them."""
+    try:
+        while lo < hi:
+            rows, lo = buffer.scan_runs([(lo, hi)], SCAN_ROWS, SCAN_BYTES, table)
+            for key, stored in rows:
+                if table_id_of(key) == table:
+                    yield RecordChange(key, stored, None)
+    except EngineFailed:
+        yield UnknownChange(lo, hi)
 
 
 def _read(buffer: WriteBuffer, nonces: list[bytes]) -> tuple[Summary | None, int]:

@@ -39,6 +39,9 @@ FRAME_MAGIC: Final = b"KVFR"
 PUT: Final = 1
 DELETE: Final = 2
 DROP: Final = 3  # Drops a key range. The entry's key and value are the bounds of the range.
+# Drops one table's records in a range of engine keys. The entry's key is the table id followed by
+# the lower bound. Only a store whose identity has format 3 logs this operation.
+DROP_TABLE_RANGE: Final = 4
 
 # Magic, format, segment number, salt, first position, data id, CRC.
 segment_header = Struct("<6sHIIQ8sI")

@@ -13,7 +13,7 @@ same durability and recovery behavior.
 
 **Dropped ranges.** A drop clears the range in the active memtable and masks it in the layers below.
 Within one layer, all drops therefore precede all records, and replay and flush apply them in that
-order.
+order. In the table layout (``layout.py``), a drop can be confined to the records of one table.
 
 **Write order.** A frozen memtable may be flushed only when ``durable_position`` has reached its
 last entry, so the engine is never ahead of the synced WAL. Replay overwrites and never merges, so
@@ -30,7 +30,6 @@ means "damaged" rather than "not found"), scans skip it, and the next put of its
 the node then refills itself (``protocol/health/repair.py``).
 """
 
-from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
@@ -39,6 +38,7 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
+from kvorum.model.key_hashing import TABLE_ID_BYTES, is_in_record_space, table_id_of
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.overrides import override
 from kvorum.storage.engine import (
@@ -55,10 +55,13 @@ from kvorum.storage.engine import (
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.expected_rows import ExpectedRows
 from kvorum.storage.flipped_bit import NO_SINGLE_BIT, flipped_byte
+from kvorum.storage.key_ranges import add_range, has_key, has_range, parts_outside
+from kvorum.storage.layout import ConversionStep, RecordLayout
 from kvorum.storage.prefetch import Prefetcher, Wait
+from kvorum.storage.scan_window import Scan
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
-from kvorum.storage.wal_replay import DELETE, DROP, PUT
+from kvorum.storage.wal_replay import DELETE, DROP, DROP_TABLE_RANGE, PUT
 from kvorum.thresholds import FLUSH_BYTES, OVERLAY_BYTES_MAX, QUARANTINE_MAX
 
 # A memtable value which means that the key was deleted. It hides any older value in the frozen
@@ -105,48 +108,6 @@ def strip_checksum(key: bytes, stored: bytes) -> bytes:
     return entry if entry and crc32(entry, crc32(key)) == _unpack_crc(stored)[0] else b""
 
 
-def _is_dropped(drops: list[tuple[bytes, bytes]], key: bytes) -> bool:
-    """Return whether the key is in a dropped range."""
-    # The dropped range just before this index is the last range that starts at or before ``key``.
-    at = bisect_left(drops, (key + b"\0", b""))
-    return at > 0 and key < drops[at - 1][1]
-
-
-def _is_range_dropped(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> bool:
-    """Return whether a single dropped range contains all keys with ``lo <= key < hi``."""
-    at = bisect_left(drops, (lo + b"\0", b""))
-    return at > 0 and hi <= drops[at - 1][1]
-
-
-def _add_drop(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
-    """Add a dropped range, keeping the list sorted and disjoint so that reads can bisect it.
-
-    The list can be long, because a store that was restored from a backup drops each stale partition
-    as a separate range.
-    """
-    if lo >= hi:
-        return
-    first = bisect_left(drops, (lo, b""))
-    if first and drops[first - 1][1] >= lo:
-        first -= 1
-        lo = drops[first][0]
-    end = first
-    while end < len(drops) and drops[end][0] <= hi:
-        hi = max(hi, drops[end][1])
-        end += 1
-    drops[first:end] = [(lo, hi)]
-
-
-def _undropped(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> Ranges:
-    """Return the parts of a range that are in no dropped range."""
-    parts: Ranges = []
-    for low, high in drops:
-        if lo < min(low, hi):
-            parts.append((lo, min(low, hi)))
-        lo = max(lo, high)
-    return [*parts, (lo, hi)] if lo < hi else parts
-
-
 def _wrong_row(key: bytes) -> str:
     return f"the storage engine has lost or altered the row {key[:33].hex()}"
 
@@ -170,6 +131,7 @@ class Memtable:
         "bytes",
         "drops",
         "entries",
+        "has_drops",
         "next_segment",
         "order",
         "position",
@@ -177,14 +139,18 @@ class Memtable:
         "start_count",
         "state",
         "summary",
+        "table_drops",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.state = MemtableState.ACTIVE
         self.entries: dict[bytes, bytes] = {}  # Only the write buffer and `order` modify this dict.
         self.order = SortedKeys(self.entries)
-        # The dropped key ranges, maintained by `_add_drop`.
+        # The dropped key ranges, maintained by `add_range`.
         self.drops: list[tuple[bytes, bytes]] = []
+        # For each table id, the ranges of engine keys in which only that table was dropped.
+        self.table_drops: dict[bytes, Ranges] = {}
+        self.has_drops = False  # Whether a range was dropped in either way.
         self.skipped_keys = 0  # How many removed keys scans have stepped over.
         self.bytes = 0  # The estimated memory use.
         # The remaining attributes are set when the memtable is frozen.
@@ -197,7 +163,20 @@ class Memtable:
 
     def hides(self, key: bytes) -> bool:
         """Return whether this memtable overrides any older value of the key."""
-        return key in self.entries or _is_dropped(self.drops, key)
+        return key in self.entries or (self.has_drops and self.has_dropped(key))
+
+    def has_dropped(self, key: bytes) -> bool:
+        """Return whether a key is in a dropped range."""
+        if self.table_drops and is_in_record_space(key):
+            ranges = self.table_drops.get(table_id_of(key))
+            if ranges is not None and has_key(ranges, key):
+                return True
+        return len(self.drops) > 0 and has_key(self.drops, key)
+
+    def table_keys(self, table: bytes, lo: bytes, hi: bytes) -> list[bytes]:
+        """Return the keys of one table's entries in a range of records."""
+        keys = self.order.between(lo, hi, len(self.entries))
+        return [key for key in keys if table_id_of(key) == table]
 
 
 class WriteBuffer:
@@ -224,6 +203,7 @@ class WriteBuffer:
         "_scans_avoid_drops",
         "_trusted",
         "_unchecked_reads",
+        "conversion_step",
         "damage",
         "engine",
         "expected",
@@ -236,6 +216,7 @@ class WriteBuffer:
         "has_unreadable_records",
         "is_cold",
         "is_key_intact",
+        "layout",
         "limit_bytes",
         "log",
         "notes_reads",
@@ -258,10 +239,13 @@ class WriteBuffer:
         limit_bytes: int = DEFAULT_LIMIT_BYTES,
     ) -> None:
         self.engine = engine
+        self.layout = RecordLayout(engine)  # Records are read and written only through this.
+        # The unfinished step of a conversion, which the runtime runs between two flushes.
+        self.conversion_step: ConversionStep | None = None
         self.log: WriteAheadLog | None = None
         self.freeze_bytes = freeze_bytes
         self.limit_bytes = limit_bytes
-        self._engine_get = engine.get
+        self._engine_get = self.layout.get
         self._trusted = engine.capabilities.trusted
         # Do not cache reads from a "trusted" engine. Such an engine is an in-memory dict, so a
         # cache would not make it faster.
@@ -342,8 +326,27 @@ class WriteBuffer:
     def drop_range(self, lo: bytes, hi: bytes) -> None:
         """Remove every key with ``lo <= key < hi``, using a single WAL entry."""
         self._active.order.remove_between(lo, hi)
-        _add_drop(self._active.drops, lo, hi)
+        add_range(self._active.drops, lo, hi)
+        self._active.has_drops = self._active.has_drops or lo < hi
         self._log_entry(DROP, lo, hi)
+
+    def drop_table_range(self, table: bytes, lo: bytes, hi: bytes) -> None:
+        """Remove one table's records with ``lo <= key < hi``, using a single WAL entry.
+
+        The flush removes only rows under table keys. The engine must have no other rows of the
+        table in the range, and must get none from a conversion before the flush.
+        """
+        active = self._active
+        active.order.remove(active.table_keys(table, lo, hi))
+        add_range(active.table_drops.setdefault(table, []), lo, hi)
+        active.has_drops = True
+        self._log_entry(DROP_TABLE_RANGE, table + lo, hi)
+
+    @property
+    def has_table_drops(self) -> bool:
+        """Whether a call of ``drop_table_range`` has yet to be flushed."""
+        frozen = self.frozen
+        return bool(self._active.table_drops) or (frozen is not None and bool(frozen.table_drops))
 
     def log_note(self, key: bytes, note: bytes) -> None:
         """Write a note to the WAL, as the delete of an unused key (see ``wal_records.py``)."""
@@ -362,6 +365,8 @@ class WriteBuffer:
             self.put(key, value)
         elif operation == DELETE:
             self.delete(key)
+        elif operation == DROP_TABLE_RANGE:
+            self.drop_table_range(key[:TABLE_ID_BYTES], key[TABLE_ID_BYTES:], value)
         else:
             self.drop_range(key, value)
 
@@ -382,14 +387,14 @@ class WriteBuffer:
         entry = active.entries.get(key)
         if entry is not None:
             return entry or None
-        if active.drops and _is_dropped(active.drops, key):
+        if active.has_drops and active.has_dropped(key):
             return None
         frozen = self.frozen
         if frozen is not None:
             entry = frozen.entries.get(key)
             if entry is not None:
                 return entry or None
-            if frozen.drops and _is_dropped(frozen.drops, key):
+            if frozen.has_drops and frozen.has_dropped(key):
                 return None
         entry = self._cache.get(key)
         if entry is None:
@@ -487,7 +492,7 @@ class WriteBuffer:
         part for which the rows are complete.
         """
         active, frozen = self._active, self.frozen
-        engine_rows = self._scan_engine([(lo, hi)], limit, reverse, most_bytes)
+        engine_rows = self._scan_engine([(lo, hi)], limit, reverse, most_bytes, b"")
         if len(engine_rows) == limit or sum(len(stored) for _, stored in engine_rows) > most_bytes:
             # The engine might have more rows in this range, so the result is complete only up to
             # the last row that the engine returned.
@@ -501,15 +506,15 @@ class WriteBuffer:
             if len(frozen_keys) == limit:
                 lo, hi = _up_to(frozen_keys[-1], lo, hi, reverse)
         intact = engine_rows if self._trusted else self._checked(engine_rows)
-        has_drops = bool(active.drops) or (frozen is not None and bool(frozen.drops))
+        has_drops = active.has_drops or (frozen is not None and frozen.has_drops)
         if not (active_keys or frozen_keys or has_drops):
             return intact, lo, hi  # The memtables change nothing in this range.
         merged = dict(intact)
         if frozen is not None:
-            _mask(merged, frozen.drops)
+            _mask(merged, frozen)
             for key in frozen_keys:
                 merged[key] = frozen.entries[key]
-        _mask(merged, active.drops)
+        _mask(merged, active)
         for key in active_keys:
             merged[key] = active.entries[key]
         keys = [key for key in merged if lo <= key < hi and merged[key]]
@@ -519,14 +524,16 @@ class WriteBuffer:
             lo, hi = _up_to(keys[-1], lo, hi, reverse)
         return [(key, merged[key]) for key in keys], lo, hi
 
-    def scan_runs(self, runs: Ranges, limit: int, most_bytes: int) -> tuple[Rows, bytes]:
+    def scan_runs(
+        self, runs: Ranges, limit: int, most_bytes: int, table: bytes = b""
+    ) -> tuple[Rows, bytes]:
         """Return the rows of several sorted, disjoint ranges, and the key at which to resume.
 
         The limits apply as in ``scan``. All rows of the ranges before the returned key are
-        included.
+        included. With a ``table``, the records of other tables may be left out.
         """
         end = runs[-1][1]
-        engine_rows = self._scan_engine(runs, limit, False, most_bytes)
+        engine_rows = self._scan_engine(runs, limit, False, most_bytes, table)
         if (
             len(engine_rows) >= limit
             or sum([len(stored) for _, stored in engine_rows]) > most_bytes
@@ -537,7 +544,7 @@ class WriteBuffer:
         rows = engine_rows if self._trusted else self._checked(engine_rows)
         for memtable in (self.frozen, self._active):
             if memtable is not None and (
-                memtable.drops or memtable.order.between(runs[0][0], end, 1)
+                memtable.has_drops or memtable.order.between(runs[0][0], end, 1)
             ):
                 rows, end = _overlay(rows, memtable, runs, end, limit)
         size = 0
@@ -550,35 +557,35 @@ class WriteBuffer:
             self.read_scans.append(([(lo, min(hi, end)) for lo, hi in runs if lo < end], rows))
         return rows, end
 
-    def _scan_engine(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
+    def _scan_engine(
+        self, runs: Ranges, limit: int, reverse: bool, most_bytes: int, table: bytes
+    ) -> Rows:
         lo, hi, frozen = runs[0][0], runs[-1][1], self.frozen
-        if _is_range_dropped(self._active.drops, lo, hi) or (
-            frozen is not None and _is_range_dropped(frozen.drops, lo, hi)
+        if has_range(self._active.drops, lo, hi) or (
+            frozen is not None and has_range(frozen.drops, lo, hi)
         ):
             return []
         if self._scans_avoid_drops and self._active.drops:
             return self._scan_around_drops(runs, limit, reverse, most_bytes)
         if self.has_prefetched_rows and self.prefetcher is not None and limit > 0:
-            rows = self.prefetcher.rows(runs, limit, reverse, most_bytes)
+            rows = self.prefetcher.rows(Scan(runs, limit, reverse, most_bytes, table))
             if rows is not None:
                 return rows
         self._unchecked_reads += 1
         if not self._unchecked_reads % DISK_CHECK_READS:
             self._check_disk()
         try:
-            if len(runs) == 1:
-                return self.engine.scan(lo, hi, limit, reverse, most_bytes)
-            return self.engine.scan_runs(runs, limit, most_bytes)
+            return self.layout.scan(runs, limit, reverse, most_bytes, table)
         except EngineFailed as error:
             self.on_engine_error(error, lo)
             raise
 
     def _scan_around_drops(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
         rows: Rows = []
-        parts = [part for lo, hi in runs for part in _undropped(self._active.drops, lo, hi)]
+        parts = [part for lo, hi in runs for part in parts_outside(self._active.drops, lo, hi)]
         for lo, hi in parts[::-1] if reverse else parts:
             try:
-                found = self.engine.scan(lo, hi, limit - len(rows), reverse, most_bytes)
+                found = self.layout.scan([(lo, hi)], limit - len(rows), reverse, most_bytes, b"")
             except EngineFailed as error:
                 self.on_engine_error(error, lo)
                 raise
@@ -639,11 +646,11 @@ class WriteBuffer:
             for key in keys
             if not self.is_in_memory(key)
             and not (prefetcher is not None and prefetcher.has(key))
-            and self.engine.get_may_wait(key)
+            and self.layout.get_may_wait(key)
         }
         if len(unread) > 1:
             try:
-                self.engine.read_ahead(sorted(unread))
+                self.layout.read_ahead(sorted(unread))
             except EngineFailed as error:
                 self.on_engine_error(error)  # The reads that follow handle any other error.
 
@@ -696,6 +703,26 @@ class WriteBuffer:
         self.drop_range(lo, hi)
         self._scans_avoid_drops, self.has_unreadable_records = True, False
         return rows
+
+    def mask_unreadable_table(self, table: bytes, lo: bytes, hi: bytes) -> None:
+        """Drop the rows under a table's table keys in a range that the engine cannot read."""
+        layout, active = self.layout, self._active
+        assert self.frozen is None, "the range is masked before the first flush"
+        add_range(layout.unreadable.setdefault(table, []), lo, hi)
+        layout.discard_windows()
+        # A drop also hides the rows of the memtable, and those that a conversion has not moved.
+        kept = {key: active.entries[key] for key in active.table_keys(table, lo, hi)}
+        at = lo
+        while layout.placement.has_ring_rows and at < hi:
+            rows, at = self.scan_runs([(at, hi)], STRIDE_MAX, SCAN_BYTES, table)
+            kept.update([row for row in rows if table_id_of(row[0]) == table])
+        self.drop_table_range(table, lo, hi)
+        for key, entry in kept.items():
+            if entry:
+                self.put(key, entry)
+            else:
+                self.delete(key)
+        self.has_unreadable_records = False
 
     def on_engine_error(self, error: Exception, key: bytes = SPACE_HINTS) -> None:
         """Report an error of the engine if it proves damage. A failed read began at ``key``."""
@@ -842,7 +869,7 @@ class WriteBuffer:
     @property
     def empty(self) -> bool:
         """Whether both memtables are empty, which means that everything has been flushed."""
-        return self.frozen is None and not self._active.entries and not self._active.drops
+        return self.frozen is None and not self._active.entries and not self._active.has_drops
 
     @property
     def wants_freeze(self) -> bool:
@@ -905,6 +932,8 @@ class WriteBuffer:
         self.frozen = None
         self._cache, self._cache_bytes = {}, 0
         self._old_cache = {}
+        self.layout.unreadable = {}  # The flush has removed those rows.
+        self.layout.discard_windows()
         if self.prefetcher is not None:
             self.prefetcher.on_flushed(frozen)
         if self._quarantine:
@@ -976,7 +1005,7 @@ def _overlay(
     Return the rows, and the key up to which they are complete.
     """
     merged = dict(rows)
-    _mask(merged, memtable.drops)
+    _mask(merged, memtable)
     for lo, hi in runs:
         if lo >= end or limit <= 0:
             break
@@ -989,7 +1018,7 @@ def _overlay(
     return [(key, merged[key]) for key in keys], end
 
 
-def _mask(rows: dict[bytes, bytes], drops: list[tuple[bytes, bytes]]) -> None:
-    if drops:
-        for key in [key for key in rows if _is_dropped(drops, key)]:
+def _mask(rows: dict[bytes, bytes], memtable: Memtable) -> None:
+    if memtable.has_drops:
+        for key in [key for key in rows if memtable.has_dropped(key)]:
             del rows[key]

@@ -26,6 +26,7 @@ PYTHON_NOT_PASSED = {
         "Client.add_member, Client.change_member, Client.recover_topology, Client.clear_rollback, "
         "Client.spread_replicas"
     ),
+    "changes no result, which the simulator's workload --layouts checks": "Client.convert_layout",
     "is judged by the rights matrix, and by the simulator's checker of users": (
         "Client.users, Client.change_user"
     ),

@@ -6,6 +6,7 @@ from contextlib import suppress
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RAFT_STATE, SPACE_RECORDS
 from kvorum.protocol.health.survey import is_refilled
 from kvorum.protocol.inspection.status import summary_of
+from kvorum.simulator.faults.layout_changes import reverse_layout
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
@@ -49,6 +50,7 @@ class Faults:
         self._worn = set()  # The nodes that have reached their limit of refills.
         self._first_rows, self._first_logs = {}, {}
         self._stalls_refills = plan.stalls_refills
+        self.converts = plan.layout == "both"
         self.files = {}
         for member, machine in self._world.machines.items():
             self.files[member] = WatchedFiles(
@@ -82,7 +84,13 @@ class Faults:
         for machine in self._world.machines.values():
             self._first_logs[machine.member] = machine.snapshot()
             self._flush(machine)
-            self._first_rows[machine.member] = dict(machine.engine.records)
+            self._first_rows[machine.member] = machine.rows
+
+    def keep_converting(self, random):
+        """Reverse the conversion of some node again and again, until the accidents are healed."""
+        if self.converts:
+            reverse_layout(random.choice(list(self._world.machines.values())), random)
+            self._world.schedule.after(random.randrange(SECOND), self.keep_converting, random)
 
     def inject(self, accident):
         world = self._world
@@ -178,13 +186,14 @@ class Faults:
     def _damage_row(self, machine, kind):
         self._flush(machine)
         engine, old = machine.engine, self._first_rows.get(machine.member, {})
-        keys = sorted(old if kind == "old row" else engine.records)
+        keys = sorted(old if kind == "old row" else machine.rows)
         keys = [key for key in keys if key.startswith(ROW_SPACES.get(kind, SPACE_RECORDS))]
         if kind == "old row":
-            keys = [key for key in keys if old[key] != engine.records.get(key)]
+            keys = [key for key in keys if old[key] != machine.true_row(key)]
         if not keys:
             return
         key = self._random.choice(keys)
+        place = machine.place_of(key)
         self.touched[key].add(machine.member)
         machine.has_damaged_files = True
         if kind == "unreadable change":
@@ -192,9 +201,9 @@ class Faults:
         if kind in ("corrupt value", "corrupt change"):
             machine.rot(key)
         elif kind.startswith("unreadable"):
-            engine.unreadable.append((key, key + b"\0"))
+            engine.unreadable.append((place, place + b"\0"))
         else:
-            engine.wrong_rows[key] = old[key] if kind == "old row" else None
+            engine.wrong_rows[place] = old[key] if kind == "old row" else None
         if kind == "lost vote":
             self.forgetful.add(machine.member)
             self._restart(machine, keeps_summary=True)
@@ -203,7 +212,7 @@ class Faults:
 
     def heal(self):
         self._cluster.heal(at_once=True)
-        self._stalls_refills = False
+        self._stalls_refills = self.converts = False
         for machine in map(self._world.machines.get, sorted(self._worn)):
             self._lose_writes(machine, Machine.wipe)  # The manual says to replace such a disk.
         for machine in list(self._world.machines.values()):

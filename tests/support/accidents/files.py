@@ -49,11 +49,9 @@ class WatchedFiles(SimulatedFiles):
         self.step()
         if folder == ENGINE:
             self.set_aside_at = self._machine.world.schedule.now
-            self._engines.setdefault(subfolder, set()).update(self._machine.engine.records)
+            self._engines.setdefault(subfolder, set()).update(self._machine.rows)
             if not subfolder.startswith(ARCHIVE_FOLDER):
-                self._old_keys |= {
-                    key for key in self._machine.engine.records if key[:1] == SPACE_RECORDS
-                }
+                self._old_keys |= {key for key in self._machine.rows if key[:1] == SPACE_RECORDS}
         super().move(folder, name, subfolder)
 
     def sync(self, folder, subfolder):

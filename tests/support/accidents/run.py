@@ -136,6 +136,11 @@ class Run:
 
     def _fill(self):
         self._connect()
+        for machine in (
+            self.world.machines.values() if self.plan.layout in ("ring", "table") else ()
+        ):
+            self.client.convert_layout(machine.name, self.plan.layout)
+        self.faults.keep_converting(Random(f"{self.plan.seed}/conversions"))
         for name, options in TABLES.items():
             self.client.create_table(name, **options)
             assert not self._write(name, FIRST_KEYS)
@@ -232,6 +237,8 @@ class Run:
                 problems.append(f"{machine.name} is catching up")
             elif machine.repair.report.stage is not RepairStage.DONE and not self._needs_review:
                 problems.append(f"{machine.name} has not refilled itself")
+            elif text := machine.unfinished_conversion():
+                problems.append(text)
         return problems
 
     # The judgments.

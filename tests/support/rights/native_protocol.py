@@ -10,6 +10,7 @@ from kvorum.wire.messages.backup_log import FramesQuery, LogPosition, LogQuery
 from kvorum.wire.messages.changes import OLDEST, ChangesQuery, WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.hot_keys import TopQuery
+from kvorum.wire.messages.layout import LayoutChange
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
@@ -140,6 +141,7 @@ CASES = {
     "AsideQuery": _message(Need.CLUSTER, AsideQuery(1, b"", 1)),
     "AsideDiscard": _message(Need.CLUSTER, AsideDiscard(1, [])),
     "RollbackClear": _message(Need.CLUSTER, RollbackClear(1)),
+    "LayoutChange": _message(Need.CLUSTER, LayoutChange(1, "table")),
     "HashesQuery": _message(Need.CLUSTER, HashesQuery(1, [0])),
     "CopyQuery": _message(Need.CLUSTER, CopyQuery(1, [0])),
     "LogQuery": _message(Need.CLUSTER, LogQuery(1, b"reader", 60)),

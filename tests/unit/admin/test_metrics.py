@@ -36,7 +36,7 @@ NON_GAUGE_FIELDS = (
     "backup_missing_regions", "copy_awaits", "restorable", "load", "forget_obstacles",
     "irreplaceable", "damage", "certificate_problem", "cluster_file_id",
     "uses_reserve", "transfer_rate", "transfer_limit", "non_voting", "restrictions",
-    "limits_reached", "disk_shared_with",
+    "limits_reached", "disk_shared_with", "layout", "converted_percent", "conversion_obstacle",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",
     "reaping_blocked", "background_share", "commands",

@@ -10,7 +10,7 @@ from tests.golden.samples import CONTROL_MESSAGES
 from tests.support.fakes.recording import OneNode
 
 FROM_CLIENTS = {
-    "RollbackClear",
+    "RollbackClear", "LayoutChange",
     "TopologyQuery", "TableQuery", "TableList", "TableCreate", "TableSet", "TableDrop",
     "OptionsRestore",
     "StatusQuery", "ExplainQuery", "KeysQuery", "TraceQuery", "LocalQuery",
@@ -48,7 +48,7 @@ FROM_MEMBERS = {
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip
 TO_CLIENTS = {
-    "RollbackCleared",
+    "RollbackCleared", "LayoutChangeAccepted",
     "ControlRefused", "TopologyAnswer", "TableAnswer", "StatusAnswer", "ExplainAnswer",
     "KeysAnswer", "TraceAnswer", "LocalAnswer", "AsideAnswer", "AsideDiscarded",
     "TopologyNews", "Contention", "JoinAnswer", "MemberChanged", "HashesAnswer",

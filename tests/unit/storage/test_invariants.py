@@ -35,7 +35,7 @@ class Storage:
         self.summaries.source = dict
 
     def flush(self) -> None:
-        flush = MemtableFlush(self.buffer.engine, self.frozen)
+        flush = MemtableFlush(self.buffer.layout, self.frozen)
         while not flush.done:
             flush.commit_chunk()
 
@@ -54,7 +54,7 @@ def flush_before_the_sync(storage: Storage) -> Step:
 
 
 def flush_an_active_memtable(storage: Storage) -> Step:
-    return lambda: MemtableFlush(storage.buffer.engine, Memtable())
+    return lambda: MemtableFlush(storage.buffer.layout, Memtable())
 
 
 def log_an_entry_without_a_position(storage: Storage) -> Step:

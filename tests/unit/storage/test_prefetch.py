@@ -118,9 +118,9 @@ def test_window_serves_exactly_what_the_engine_returns() -> None:
 
     for _ in range(10_000):
         first, second = draw(), draw()
-        window = ScanWindow(first, engine.scan_in_thread(*first))
-        assert window.serve(first) == engine.scan_in_thread(*first)
+        window = ScanWindow(first, engine.scan_in_thread(*first[:4]))
+        assert window.serve(first) == engine.scan_in_thread(*first[:4])
         if (rows := window.serve(second)) is not None:
-            assert rows == engine.scan_in_thread(*second)
+            assert rows == engine.scan_in_thread(*second[:4])
             served += 1
     assert served > 500

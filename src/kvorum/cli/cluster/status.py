@@ -34,6 +34,7 @@ from kvorum.admin.status import (
     NodeState,
     available_members,
     commands_of,
+    conversion_text,
     coverage_of,
     peers_behind_partitions,
     problems_of,
@@ -67,6 +68,7 @@ from kvorum.model.cluster.machines import machines_of
 from kvorum.model.cluster.regions import HOME, region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
+from kvorum.storage.stored_keys import Layout
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
 
 TABLES_SHOWN: Final = 5
@@ -354,10 +356,25 @@ def _show_consumers(consumers: list[Consumer] | KvorumError) -> None:
 
 
 def _show_software(statuses: Statuses) -> None:
-    """Show the versions and engines, and name the nodes that lack the compiled build."""
+    """Show the versions, engines and layouts, and name the nodes that lack the compiled build."""
     out.line(_software_text(statuses))
     if pure := [name for name, answer in answers_in(statuses).items() if is_pure(answer.software)]:
         out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
+    _show_layouts(statuses)
+
+
+def _show_layouts(statuses: Statuses) -> None:
+    """Name the nodes that lack the table layout, and show the progress of conversions."""
+    durable = [answer for answer in answers_in(statuses).values() if answer.layout]
+    converting = [answer for answer in durable if answer.converted_percent >= 0]
+    ring = [one.name for one in durable if one.layout == Layout.RING and one not in converting]
+    if ring and len(ring) == len(durable):
+        out.line("layout: ring")
+    elif ring:
+        out.line(f"layout: ring on {', '.join(ring)}, but not on the other nodes")
+    for answer in converting:
+        text = f"{answer.name} {conversion_text(answer)}"
+        out.line(Styled(text, YELLOW) if answer.conversion_obstacle else text)
 
 
 def _software_text(statuses: Statuses) -> str:

@@ -282,6 +282,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Move the data of a stopped node to another storage engine.",
             needs_posix=True,
         ),
+        "convert-layout": Command(
+            "kvorum.cli.cluster.convert_layout:convert_layout",
+            "Change the order in which nodes store their records, one machine at a time.",
+        ),
         "aside": Group(
             {
                 "list": "kvorum.cli.cluster.stale_copies:list_aside",

@@ -20,6 +20,7 @@ from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
+from kvorum.simulator.plans.generate_layouts import draw_layouts
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.generate_multi_region import draw_regions
@@ -104,6 +105,9 @@ Machines = Annotated[
     bool, "--machines", "Run several nodes on each machine, and make them fail together."
 ]
 Space = Annotated[bool, "--space", "Use small disks, which clients or repairs would fill."]
+Layouts = Annotated[
+    bool, "--layouts", "Keep converting the nodes between both layouts, beside the other workloads."
+]
 Listings = Annotated[
     bool,
     "--listings",
@@ -129,6 +133,7 @@ VARIANTS = {
     " --machines": draw_machines,
     " --space": draw_space,
     " --listings": draw_listings,
+    " --layouts": draw_layouts,
 }
 
 
@@ -200,6 +205,7 @@ def simulate(
     forgetting: Forgetting = False,
     machines: Machines = False,
     space: Space = False,
+    layouts: Layouts = False,
     scale_durations: ScaleDurations = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
@@ -218,6 +224,7 @@ def simulate(
             "--forgetting": forgetting,
             "--machines": machines,
             "--space": space,
+            "--layouts": layouts,
             "--listings": listings,
             "--regions": regions,
         },

@@ -473,6 +473,15 @@ class AsyncStoreCalls(BaseClient):
         """
         await self.runtime.run(control_requests.make_clear_rollback(await self._member_id(node)))
 
+    async def convert_layout(self, node: str | int, layout: str) -> None:
+        """Start converting a node's records to the layout ``"table"`` or ``"ring"``.
+
+        ``node`` is a name or member id. The conversion runs in the background, and the field
+        ``converted_percent`` of the node's status is -1 once it has finished.
+        """
+        member = await self._member_id(node)
+        await self.runtime.run(control_requests.make_layout_change(member, layout))
+
     async def explain(self, table: str, key: Key, *, sort_key: Key = b"") -> ExplainAnswer:
         """Return the owners of a key and the record that each one stores, without read repair.
 

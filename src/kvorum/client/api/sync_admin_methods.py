@@ -458,6 +458,15 @@ class StoreCalls(BaseClient):
         """
         self.runtime.run(control_requests.make_clear_rollback(self._member_id(node)))
 
+    def convert_layout(self, node: str | int, layout: str) -> None:
+        """Start converting a node's records to the layout ``"table"`` or ``"ring"``.
+
+        ``node`` is a name or member id. The conversion runs in the background, and the field
+        ``converted_percent`` of the node's status is -1 once it has finished.
+        """
+        member = self._member_id(node)
+        self.runtime.run(control_requests.make_layout_change(member, layout))
+
     def explain(self, table: str, key: Key, *, sort_key: Key = b"") -> ExplainAnswer:
         """Return the owners of a key and the record that each one stores, without read repair.
 

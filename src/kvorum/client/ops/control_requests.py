@@ -58,6 +58,7 @@ from kvorum.wire.messages.backup import CopyQuery, HashesQuery
 from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
 from kvorum.wire.messages.changes import ChangesQuery, WaitAnswer, WaitQuery
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
+from kvorum.wire.messages.layout import LayoutChange, LayoutChangeAccepted
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
@@ -114,7 +115,7 @@ class ControlRequest(Request[Answer]):
         Request.__init__(self, table, key, not changes)
         self.target = target
         self.hedge_delay_us = CONTROL_HEDGE_DELAY_US
-        self.is_write = changes or isinstance(query, AsideDiscard | RollbackClear)
+        self.is_write = changes or isinstance(query, AsideDiscard | RollbackClear | LayoutChange)
         if isinstance(query, JoinQuery | MemberChange | RecoverQuery | SpreadQuery):
             self.hedge_delay_us = MEMBER_CHANGE_HEDGE.us
         elif isinstance(query, LogQuery | FramesQuery):
@@ -333,6 +334,10 @@ def make_discard_aside(member: int, copies: Iterable[AsideCopy]) -> ControlReque
 
 def make_clear_rollback(member: int) -> ControlRequest[RollbackCleared]:
     return ControlRequest(RollbackClear(0), RollbackCleared, target=member)
+
+
+def make_layout_change(member: int, layout: str) -> ControlRequest[LayoutChangeAccepted]:
+    return ControlRequest(LayoutChange(0, layout), LayoutChangeAccepted, target=member)
 
 
 def make_trace_request(

@@ -10,7 +10,8 @@ records of a Merkle leaf that add up to the leaf's hash are therefore right. In 
   tombstone, the leaf's records are therefore set aside (``protocol/health/stale_copies.py``).
 - The Raft entries that this node may have computed from the leaf's records are discarded, unless
   they were applied.
-- Rows that the engine cannot read are masked, so that the rest of the store can be scanned.
+- Rows that the engine cannot read are masked, so that the rest of the store can be scanned. In
+  the table layout, only the affected table is masked (``storage/unreadable_rows.py``).
 
 A replica that may have lost a vote or an acknowledged Raft entry, or cannot read its log, does not
 vote until it has caught up, as after a rollback of its disk.
@@ -20,10 +21,11 @@ The check blocks the event loop, because the node must not send anything before 
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import compress
 from typing import Final
 
 from kvorum.model.keyspace import SPACE_RAFT_STATE
-from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start
+from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start, leaves_between
 from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.survey import is_only_owner
@@ -32,6 +34,7 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.storage.engine import EngineDamaged, Rows
 from kvorum.storage.flush import sync_now
 from kvorum.storage.store import Store
+from kvorum.storage.unreadable_rows import unreadable_ranges
 
 CHUNK_ROWS: Final = 1024
 BLOCK_LEAVES: Final = 16  # The number of leaves whose records are in memory at the same time.
@@ -47,9 +50,16 @@ def check_store(core: Core) -> None:
         feature.on_damaged_start()
     buffer = core.store.buffer
     notes_reads, buffer.notes_reads = buffer.notes_reads, False
+    is_masked = _mask_unreadable_tables(core.store)
     for first in range(0, LEAVES, BLOCK_LEAVES):
         for leaf, rows in _suspect_leaves(core, first, first + BLOCK_LEAVES):
-            _salvage(core, leaf, rows)
+            _salvage(core, leaf, rows, bool(is_masked[leaf]))
+    # Without its hash, it is unknown whether a masked leaf has lost records.
+    unknown = [
+        leaf for leaf in compress(range(LEAVES), is_masked) if core.records.trees.stale[leaf]
+    ]
+    for number in dict.fromkeys(leaf >> core.ring.shift for leaf in unknown):
+        _mark_incomplete(core, number)
     buffer.notes_reads = notes_reads
     core.scrub.check_quarantine()
     buffer.flush_requested = False  # A commit to damaged files can fail, or spread the damage.
@@ -73,6 +83,17 @@ def _distrust_lost_state(core: Core) -> None:
         feature.on_data_lost(partitions)
     store.end_turn()
     sync_now(store.buffer)  # Opening the store has destroyed the evidence of the loss.
+
+
+def _mask_unreadable_tables(store: Store) -> bytearray:
+    """Mask the unreadable rows under table keys. Return a flag for each leaf that may have any."""
+    buffer, is_masked = store.buffer, bytearray(LEAVES)
+    for table in buffer.layout.placement.tables:
+        for lo, hi in unreadable_ranges(buffer.engine, table):
+            buffer.mask_unreadable_table(table, lo, hi)
+            first, end = leaves_between(lo, hi)
+            is_masked[first:end] = b"\1" * (end - first)
+    return is_masked
 
 
 def _suspect_leaves(core: Core, first: int, end: int) -> Iterator[tuple[int, Rows | None]]:
@@ -99,17 +120,15 @@ def _suspect_leaves(core: Core, first: int, end: int) -> Iterator[tuple[int, Row
                 yield leaf, own
 
 
-def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
+def _salvage(core: Core, leaf: int, rows: Rows | None, is_masked: bool) -> None:
     """Replace the rows of a leaf with those that are safe to keep."""
     store, trees = core.store, core.records.trees
     low, high = leaf_start(leaf), leaf_start(leaf + 1)
     partition = core.partitions.get(leaf >> core.ring.shift)
     if rows is not None and trees.stale[leaf]:
         return  # There is no hash to compare with. The scrub computes it.
-    if partition.complete:
-        core.refills.lost_only_records.add(partition.number)
     # The partition is marked first, so that a crash cannot hide the loss.
-    core.catch_up.clear_complete_flag(partition.number)
+    _mark_incomplete(core, partition.number)
     if rows is not None and store.buffer.holds_damaged(low, high):
         return  # A corrupt row explains the difference. The scrub recomputes the leaf.
     if rows is None:
@@ -120,12 +139,18 @@ def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
         for feature in core.features:
             feature.on_wrong_records(partition.number, wrong)
         if partition.dropped != FIRST_GENERATION:
-            rows = _without_doubtful(core, wrong.surplus, rows)
+            rows = _without_doubtful(core, wrong.surplus, rows, is_masked)
     store.drop_range(low, high)
     trees.clear(leaf, leaf + 1)
     for key, stored in rows:
         core.records.write(key, None, stored)
     core.records.table_stats.is_estimate = True
+
+
+def _mark_incomplete(core: Core, number: int) -> None:
+    if core.partitions.get(number).complete:
+        core.refills.lost_only_records.add(number)
+    core.catch_up.clear_complete_flag(number)
 
 
 def _readable_ends(store: Store, low: bytes, high: bytes) -> dict[bytes, bytes]:
@@ -139,11 +164,13 @@ def _readable_ends(store: Store, low: bytes, high: bytes) -> dict[bytes, bytes]:
     return rows
 
 
-def _without_doubtful(core: Core, surplus: int, rows: Rows) -> Rows:
+def _without_doubtful(core: Core, surplus: int, rows: Rows, is_masked: bool) -> Rows:
     """Return the rows of a leaf that cannot be reaped values, and set the others aside."""
     expected = [row for row in rows if entry_hash(*row) != surplus]
     if not surplus or len(expected) < len(rows):
         return expected  # These rows add up to the leaf's hash.
+    if is_masked:
+        return rows  # The unreadable rows explain the difference.
     is_recent = core.store.buffer.overrides  # Such a row comes from the write-ahead log.
     doubtful = [row for row in rows if not is_recent(row[0])]
     core.stale_copies.set_aside(doubtful)

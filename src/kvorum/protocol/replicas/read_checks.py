@@ -23,14 +23,13 @@ from kvorum.model.consumers import consumer_of
 from kvorum.model.key_hashing import (
     SECOND_HASH_OFFSET,
     SORT_KEY_OFFSET,
-    SPACE_HINTS,
     SPACE_RECORDS,
     TABLE_ID_OFFSET,
     locate,
     table_id_of,
 )
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_of, leaf_start
+from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_of, leaf_start, leaves_between
 from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of
 from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
@@ -48,12 +47,6 @@ LARGE_LEAVES_US: Final = 600_000_000
 WRONG_RECORDS: Final = (
     "the storage engine has lost or altered records, which no longer match their Merkle tree"
 )
-
-
-def leaves_between(lo: bytes, hi: bytes) -> tuple[int, int]:
-    """Return the first leaf that a range of record keys touches, and the leaf after the last."""
-    end = LEAVES if hi >= SPACE_HINTS else leaf_of(hi + b"\0\0")
-    return leaf_of(lo + b"\0\0"), end + (end < LEAVES and hi > leaf_start(end))
 
 
 def read_checked(
@@ -226,9 +219,15 @@ class ReadChecks:
             return None
         rows_max = CHECKED_LEAF_ROWS.value
         bytes_max = rows_max << BYTES_SHIFT
+        lo, hi = leaf_start(leaf), leaf_start(leaf + 1)
+        # In the table layout, the leaf's other records are on pages that the read has not touched.
+        seeks = buffer.layout.table_seeks(lo, hi)
+        if len(seeks) > 1:
+            self._budget.take(len(seeks) - 1)
+            if buffer.prefetcher is not None and any(map(buffer.engine.get_may_wait, seeks)):
+                return None
         buffer.notes_reads = False
         try:
-            lo, hi = leaf_start(leaf), leaf_start(leaf + 1)
             rows = buffer.scan(lo, hi, rows_max + 1, False, bytes_max)
         except EngineFailed:
             return None  # The write buffer has reported the error if it proves damage.

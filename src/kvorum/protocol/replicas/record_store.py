@@ -188,6 +188,23 @@ class RecordStore:
         self.table_stats.change(key, held, None)
         self._store.delete(key)
         self._amend_summary(key)
+        self._on_removed(key, held)
+
+    def forget_range(
+        self, table_id: bytes, lo: bytes, hi: bytes, records: list[tuple[bytes, bytes]]
+    ) -> None:
+        """Remove ``records``, which are all of a table's records in a range, with one log entry.
+
+        The store must allow it (``Store.can_drop_table_ranges``).
+        """
+        for key, held in records:
+            self.trees.change(key, held, None)
+            self.table_stats.change(key, held, None)
+        self._buffer.drop_table_range(table_id, lo, hi)
+        for key, held in records:
+            self._on_removed(key, held)
+
+    def _on_removed(self, key: bytes, held: bytes | None) -> None:
         if self._has_observers:
             self.notify(key)
         if held and self._may_need_work(record_head(held), held):

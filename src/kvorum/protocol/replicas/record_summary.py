@@ -32,9 +32,17 @@ from typing import Final, Literal
 import msgspec
 
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.merkle import EMPTY_LEAVES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
+from kvorum.model.merkle import (
+    EMPTY_LEAVES,
+    LEAVES,
+    NO_LEAF,
+    MerkleTrees,
+    leaf_of,
+    leaf_start,
+    leaves_between,
+)
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
-from kvorum.storage.summary import Amendment, Changes, RangeDrop, Summary
+from kvorum.storage.summary import Amendment, Changes, RangeDrop, Summary, UnknownChange
 
 LEAF_HASHES: Final = b"leaves"
 STALE_LEAVES: Final = b"stale"
@@ -103,6 +111,11 @@ def update_summary(summary: Summary, changes: Changes) -> Summary | None:
     for change in changes:
         if isinstance(change, RangeDrop):
             _drop(change, trees, table_stats)
+            continue
+        if isinstance(change, UnknownChange):
+            for leaf in range(*leaves_between(change.lo, change.hi)):
+                trees.mark_stale(leaf)
+            table_stats.is_estimate = True
             continue
         try:
             if isinstance(change, Amendment):

@@ -29,6 +29,7 @@ class Scanner:
     ) -> None:
         self._store = store
         self._reverse = reverse
+        self._table_id = b""  # If this is set, the records of other tables are not needed.
         self.at = at  # All keys before this one have been read.
         # The exclusive upper bound of the keys that remain to be read. A reverse scan lowers it as
         # it proceeds.
@@ -61,7 +62,9 @@ class Scanner:
         if wait is None and (first := self._runs(1)) and prefetcher.awaits_scan_from(first[0][0]):
             return False
         most = max(most, ROWS_MAX)
-        scan = Scan(self._runs(most), most, self._reverse, READ_BYTES)
+        # In the ring layout, the rows of one table's scan can serve scans of other tables too.
+        table = b"" if self._store.buffer.layout.placement.is_plain else self._table_id
+        scan = Scan(self._runs(most), most, self._reverse, READ_BYTES, table)
         return prefetcher.fetch_scan(scan, wait, self._runs(most * READ_AHEAD))
 
     def _runs(self, most: int) -> list[tuple[bytes, bytes]]:

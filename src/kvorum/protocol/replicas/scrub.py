@@ -29,11 +29,19 @@ from typing import Final
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import BEYOND_DUE, KEY_SCRUB, SPACE_DUE
-from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
+from kvorum.model.merkle import (
+    LEAF_BYTES,
+    LEAVES,
+    NO_LEAF,
+    MerkleTrees,
+    leaf_of,
+    leaf_start,
+    leaves_between,
+)
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.replicas.catch_up import CatchUp
-from kvorum.protocol.replicas.read_checks import WRONG_RECORDS, leaves_between
+from kvorum.protocol.replicas.read_checks import WRONG_RECORDS
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.record_summary import is_complete, load_summary, summarize
 from kvorum.protocol.replicas.scanner import ROWS_MAX, BoundedScanner, Scanner
@@ -172,6 +180,7 @@ class Scrub(Task):
 
     def verify(self, lo: bytes, hi: bytes, on_done: Callable[[], None] | None) -> None:
         """Verify the records with ``lo <= key < hi`` as soon as possible."""
+        self._shared.store.buffer.layout.distrust(lo, hi)
         if not self._doubts:
             self._scanner.stop()
         if len(self._doubts) < 2 or not self._doubts[-1].try_widen(lo, hi):

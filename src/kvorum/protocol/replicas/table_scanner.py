@@ -45,7 +45,7 @@ class TableScanner(Scanner):
             if not runs:
                 self.at = until
                 break
-            scanned, self.at = self._store.scan_runs(runs, most, READ_BYTES - size)
+            scanned, self.at = self._store.scan_runs(runs, most, READ_BYTES - size, self._table_id)
             matching = []
             for row in scanned:
                 size += len(row[1])

@@ -3,9 +3,21 @@
 A dropped table disappears for clients immediately. Its records are then removed by a scan of that
 table. If the store does not know yet where each table's records are, a single scan of all records
 handles all dropped tables.
+
+The records must be read, because their hashes have to leave the Merkle leaves. In the table layout
+(``storage/layout.py``), each chunk is then removed as one range. The ring layout needs a delete for
+each record, because other tables' records lie in between.
 """
 
-from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
+from typing import Final
+
+from kvorum.model.key_hashing import (
+    SECOND_HASH_OFFSET,
+    SPACE_HINTS,
+    SPACE_RECORDS,
+    TABLE_ID_OFFSET,
+    table_id_of,
+)
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_SWEPT
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
@@ -15,6 +27,8 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
+
+RANGE_ROWS_MAX: Final = 256  # The maximum number of records in a range that is removed at once.
 
 
 class DropCleanup(Task):
@@ -50,18 +64,25 @@ class DropCleanup(Task):
         if not table_ids:
             self._begin()
         scanner = self._scanners[-1]
-        if not scanner.prefetch():
+        drops_range = isinstance(scanner, TableScanner) and shared.store.can_drop_table_ranges
+        rows_max = RANGE_ROWS_MAX if drops_range else ROWS_MAX
+        if not scanner.prefetch(rows_max):
             return allowance
+        start = scanner.at
         try:
-            rows = scanner.read(min(allowance // RECORD_READ + 1, ROWS_MAX))
+            rows = scanner.read(min(allowance // RECORD_READ + 1, rows_max))
         except EngineFailed:
             return 0
         cost = scanner.cost
-        for key, stored in rows:
-            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in table_ids:
-                self._forget(key, stored)
-                shared.env.counters.dropped_records += 1
-                cost += RECORD_READ
+        if not drops_range:
+            for key, stored in rows:
+                if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in table_ids:
+                    self._forget(key, stored)
+                    shared.env.counters.dropped_records += 1
+                    cost += RECORD_READ
+        elif rows:
+            self._records.forget_range(table_id_of(rows[0][0]), start, scanner.at, rows)
+            shared.env.counters.dropped_records += len(rows)
         if scanner.done:
             self._scanners.pop()
             if not self._scanners:

@@ -3,9 +3,9 @@
 The *sync thread* runs one sync after another for as long as there are unsynced writes. All writes
 that arrive during a sync share the next one (group commit without a timer). The *flush thread*
 commits frozen memtables to the engine in slices, and lets the engine release unused disk space
-between two memtables. Both threads work on jobs that the event loop has prepared, and send their
-results back to it. Only the event loop changes the write buffer and the log, so a slow sync or
-flush does not block it.
+or convert its layout between two memtables. Both threads work on jobs that the event loop has
+prepared, and send their results back to it. Only the event loop changes the write buffer and the
+log, so a slow sync or flush does not block it.
 
 After a transient error (see ``storage/engines/error_classification.py``), the slice is retried with
 exponential backoff. Meanwhile the memtable fills up, and the buffer eventually rejects puts. Any
@@ -26,6 +26,7 @@ from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.server.disk.flush_pace import FlushPace
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import MemtableFlush
+from kvorum.storage.layout import ConversionStep
 from kvorum.storage.wal import WalSyncTicket
 from kvorum.storage.write_buffer import Memtable, WriteBuffer
 
@@ -96,6 +97,13 @@ class FlushThreads:
             self._syncs.put(partial(self._sync, ticket))
         if buffer.frozen is not None and not self._flushing and not buffer.failed:
             self._begin_flush()
+        step = buffer.conversion_step
+        if step is not None and not (step.is_started or self._flushing):
+            step.is_started = True
+            if buffer.engine.capabilities.instant:
+                self._convert(step)
+            else:
+                self._flushes.put(partial(self._convert, step))
 
     def request_compaction(self) -> None:
         """Tell the engine that a large share of its data has been removed."""
@@ -112,7 +120,7 @@ class FlushThreads:
             return
         self._flushing = True
         if self._buffer.engine.capabilities.instant:
-            commit = MemtableFlush(self._buffer.engine, frozen)
+            commit = MemtableFlush(self._buffer.layout, frozen)
             self._call_loop(partial(self._flush_on_loop, commit, frozen))
         else:
             self._flushes.put(partial(self._flush, frozen))
@@ -138,6 +146,12 @@ class FlushThreads:
             self._flushes.put(self._trim)
             self._on_change()
         self.wake()
+
+    def _on_converted(self, step: ConversionStep, error: Exception | None) -> None:
+        self._on_change()
+        if error is not None:
+            self._buffer.on_engine_error(error)
+        step.on_done()
 
     def _fail(self, error: Exception) -> None:
         self._buffer.on_engine_error(error)
@@ -179,7 +193,7 @@ class FlushThreads:
         error = None
         backoff = Backoff(RETRY_PAUSE_US, LONGEST_PAUSE_US)
         try:
-            commit = MemtableFlush(self._buffer.engine, frozen)
+            commit = MemtableFlush(self._buffer.layout, frozen)
             self._pace.begin()
             while not commit.done and not self._stopping.is_set():
                 try:
@@ -215,6 +229,24 @@ class FlushThreads:
         # Even a pause of 0 releases the GIL.
         sleep(self._pace.on_chunk(now, waited_seconds, commit.progress, filled))
 
+    def _convert(self, step: ConversionStep) -> None:
+        if self._has_failed or self._stopping.is_set():
+            return
+        layout, began, error = self._buffer.layout, thread_time(), None
+        try:
+            step.moved = layout.convert(step.is_by_table, step.limit)
+            if not layout.placement.is_mixed and layout.engine.stats().compaction_bytes:
+                self._compaction_requested.set()  # The files still contain the moved rows.
+        except EngineFailed as failure:
+            step.error, error = str(failure) or "the storage engine is unavailable", failure
+        except Exception as failure:
+            self._has_failed = True
+            self._report(partial(self._fail, failure))
+            return
+        step.cpu_us = int((thread_time() - began) * 1_000_000)
+        self._report(partial(self._on_converted, step, error))
+        self._trim()
+
     def _count_requests(self) -> int:
         """Return a number that grows with each write, and each read of a request from the disk."""
         prefetcher = self._buffer.prefetcher
@@ -238,7 +270,7 @@ class FlushThreads:
         if self._stopping.is_set():
             return
         try:
-            self._buffer.engine.check_structure(lo, hi)
+            self._buffer.layout.check_structure(lo, hi)
         except EngineFailed as error:  # The next scrub makes up for a transient failure.
             self._report(partial(self._buffer.on_engine_error, error))
         if self._is_compacting:

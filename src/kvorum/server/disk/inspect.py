@@ -38,7 +38,9 @@ from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder
 from kvorum.storage.engine import Engine, StorageError
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.flush import flushed_up_to
-from kvorum.storage.identity import Identity, read_clean_stop, read_identity
+from kvorum.storage.identity import FORMAT_WITH_LAYOUT, Identity, read_clean_stop, read_identity
+from kvorum.storage.store import load_layout
+from kvorum.storage.stored_keys import Layout
 from kvorum.storage.wal_replay import apply_segment, read_segment, segment_number
 from kvorum.storage.write_buffer import WriteBuffer
 
@@ -73,6 +75,7 @@ class DataDirSummary(NamedTuple):
     hints: int
     stale_copies: int
     damaged: int
+    is_converting: bool  # Whether the directory has yet to reach the layout in its identity.
 
 
 def inspect_data_dir(data: Path, config: NodeConfig) -> DataDirSummary:
@@ -138,6 +141,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
     identity = read_identity(files)
     assert identity is not None
     buffer = WriteBuffer(engine)
+    identity = load_layout(buffer, identity)
     log_bytes = first = last = 0
     for name in files.names():
         if segment_number(name) < 0:
@@ -172,6 +176,8 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
         hints=sum(1 for _ in _rows(buffer, SPACE_HINTS, BEYOND_HINTS)),
         stale_copies=sum(1 for _ in _rows(buffer, SPACE_ASIDE, b"\x05")),
         damaged=buffer.quarantine_count,
+        is_converting=buffer.layout.placement.is_mixed
+        or (identity.format == FORMAT_WITH_LAYOUT) != (identity.layout is Layout.TABLE),
     )
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.simulator.exemptions import Exemption
-from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -34,8 +34,9 @@ def find_remaining_damage(machine: "Machine") -> None:
     if machine.process is None or machine.engine is not engine or machine.repair.report.is_in_place:
         return
     buffer = machine.process.store.buffer
-    for key, value in engine.wrong_rows.items():
-        is_wrong = value != engine.records.get(key) and not buffer.overrides(key)
+    for place, value in engine.wrong_rows.items():
+        key = key_of_place(place)
+        is_wrong = value != machine.true_row(key) and not buffer.overrides(key)
         if is_wrong and not world.exemptions.use(
             Exemption.UNNOTICED_DAMAGE.when(key >= SPACE_HINTS)
         ):

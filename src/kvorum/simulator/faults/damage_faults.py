@@ -12,7 +12,7 @@ from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.quorum import Resolution
 from kvorum.simulator.plans.plan import PlannedFault
-from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.simulation import World
 from kvorum.storage.expected_rows import FIRST_STATE_KEY
@@ -63,17 +63,18 @@ def _choose_rows(machine: Machine, keys: list[bytes], random: Random) -> list[by
 @_damage
 def hidden_rows(machine: Machine, engine: SimulatedEngine, random: Random) -> str:
     """Make the engine deny that some rows exist, as after a flipped bit in its structure."""
-    keys = _choose_rows(machine, sorted(engine.records), random)
-    engine.wrong_rows.update(dict.fromkeys(keys))
+    keys = _choose_rows(machine, sorted(machine.rows), random)
+    engine.wrong_rows.update(dict.fromkeys(map(machine.place_of, keys)))
     return " ".join(key.hex() for key in keys)
 
 
 @_damage
 def old_rows(machine: Machine, engine: SimulatedEngine, random: Random) -> str:
     """Make the engine return rows that were replaced or removed, as from an outdated page."""
-    replaced = sorted(key for key in engine.replaced_rows if not key.startswith(SPACE_LOG))
-    keys = _choose_rows(machine, replaced, random)
-    engine.wrong_rows.update({key: engine.replaced_rows[key] for key in keys})
+    replaced = {key_of_place(place): row for place, row in engine.replaced_rows.items()}
+    keys = [key for key in sorted(replaced) if not key.startswith(SPACE_LOG)]
+    keys = _choose_rows(machine, keys, random)
+    engine.wrong_rows.update({machine.place_of(key): replaced[key] for key in keys})
     return " ".join(key.hex() for key in keys)
 
 

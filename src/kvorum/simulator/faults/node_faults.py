@@ -17,6 +17,7 @@ from typing import Final
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
 from kvorum.simulator.faults.damage_faults import DAMAGE_FAULTS
+from kvorum.simulator.faults.layout_changes import convert_layout
 from kvorum.simulator.faults.machine_faults import MACHINE_FAULTS
 from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
 from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
@@ -202,7 +203,7 @@ def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
 def rot(world: World, fault: PlannedFault, random: Random) -> str:
     """Simulate bit rot by flipping bits in the records of one node's engine."""
     machine = world.pick(fault.node)
-    keys = [key for key in sorted(machine.engine.records) if key[0] in (1, 2)]
+    keys = [key for key in sorted(machine.rows) if key[0] in (1, 2)]
     if machine.volatile or not keys:
         return ""
     for key in random.sample(keys, min(len(keys), fault.amount)):
@@ -237,7 +238,7 @@ FAULTS: Final[dict[str, FaultFunction]] = {
         clock_skew, clock_step, slow_disk, full_disk, full_engine, failing_disk,
         failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MEMBERSHIP_FAULTS,
         *REGION_FAULTS, *CLOCK_FAULTS,
-        *DAMAGE_FAULTS,
+        *DAMAGE_FAULTS, convert_layout,
     )
 }  # fmt: skip
 

@@ -3,11 +3,18 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from kvorum.model.keyspace import BEYOND_HINTS, KEY_SUMMARY, SPACE_LOG, SPACE_RECORDS
+from kvorum.model.keyspace import (
+    BEYOND_HINTS,
+    KEY_SUMMARY,
+    SPACE_BY_TABLE,
+    SPACE_LOG,
+    SPACE_RECORDS,
+)
 from kvorum.overrides import override
 from kvorum.protocol.replicas.record_summary import STALE_LEAVES
 from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, EngineStats, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
+from kvorum.storage.stored_keys import engine_key_of, table_key
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -21,8 +28,22 @@ def _size_of(rows: Iterable[tuple[bytes, bytes]]) -> int:
     return sum(len(key) + len(value) for key, value in rows if not key.startswith(_STALE_FLAGS))
 
 
+def places_of(key: bytes) -> tuple[bytes, ...]:
+    """Return the keys under which an engine can hold the row with an engine key."""
+    return (key, table_key(key)) if key.startswith(SPACE_RECORDS) else (key,)
+
+
+def key_of_place(place: bytes) -> bytes:
+    """Return the engine key of the row that an engine holds under a key."""
+    return engine_key_of(place) if place.startswith(SPACE_BY_TABLE) else place
+
+
 class SimulatedEngine(DurableMemoryEngine):
-    """An engine whose contents survive a crash, and that can be full, unavailable or damaged."""
+    """An engine whose contents survive a crash, and that can be full, unavailable or damaged.
+
+    Its attributes have the keys that the layout has chosen (``storage/layout.py``), which this
+    module calls *places*.
+    """
 
     def __init__(self, machine: "Machine") -> None:
         super().__init__()
@@ -41,9 +62,10 @@ class SimulatedEngine(DurableMemoryEngine):
         return bool(self.wrong_rows or self.unreadable)
 
     def has_damaged(self, lo: bytes, hi: bytes) -> bool:
-        """Return whether a fault has ever struck a row with ``lo <= key < hi``."""
-        is_wrong = any(lo <= key < hi for key in (*self.wrong_rows, *self._formerly_wrong))
-        return is_wrong or any(max(lo, low) < min(hi, high) for low, high in self.unreadable)
+        """Return whether a fault has ever struck a row whose engine key is in a range."""
+        places = [*self.wrong_rows, *self._formerly_wrong]
+        places += [place for place in self.records if self._is_unreadable(place, place + b"\0")]
+        return self._is_unreadable(lo, hi) or any(lo <= key_of_place(one) < hi for one in places)
 
     def forget_hidden_rows(self) -> None:
         """Make the loss of the hidden rows final, because the node has had its chance to see it.
@@ -58,7 +80,7 @@ class SimulatedEngine(DurableMemoryEngine):
 
     @override
     def get(self, key: bytes) -> bytes | None:
-        if SPACE_RECORDS <= key < BEYOND_HINTS:
+        if SPACE_RECORDS <= key < BEYOND_HINTS or key.startswith(SPACE_BY_TABLE):
             self._may_be_unavailable()
         if self.unreadable:
             self._check_readable(key, key + b"\0")
@@ -88,8 +110,11 @@ class SimulatedEngine(DurableMemoryEngine):
         self._check_readable(lo, hi)
         return rows
 
+    def _is_unreadable(self, lo: bytes, hi: bytes) -> bool:
+        return any(max(lo, low) < min(hi, high) for low, high in self.unreadable)
+
     def _check_readable(self, lo: bytes, hi: bytes) -> None:
-        if any(max(lo, low) < min(hi, high) for low, high in self.unreadable):
+        if self._is_unreadable(lo, hi):
             raise EngineDamaged("a block of the engine has a wrong checksum")
 
     def _may_be_unavailable(self) -> None:

@@ -12,14 +12,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
+from kvorum.model.keyspace import SPACE_BY_TABLE
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.checks.layouts import misread_after_rollback, unfinished_conversion
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
-from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place, places_of
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.process import Process
 from kvorum.storage.damage_report import is_damage
@@ -61,6 +63,13 @@ class Damage(NamedTuple):
     is_image: bool = False  # Whether a disk image was restored, which the node cannot notice.
 
 
+class ConversionPace(NamedTuple):
+    """How fast a machine converts its layout. Small stores need a slow pace to meet any fault."""
+
+    records: int = 1 << 20  # The most that one step moves.
+    delay_us: int = 200  # How long a step takes.
+
+
 class Machine:
     """A simulated computer. ``process`` is the node that runs on it, or None if it is down."""
 
@@ -92,6 +101,7 @@ class Machine:
         self._skew = 0
         self.clock_error = 0  # A further error, which the peers must correct (``clock_faults.py``).
         self.was_clock_set_back = False
+        self.conversion_pace = ConversionPace()
         self.slowness = 1  # The factor by which disk syncs are slowed down.
         self.copies: list[AcknowledgedCopy] = []
         # By partition: when the member last started or stopped receiving the partition's writes as
@@ -172,6 +182,39 @@ class Machine:
     def stored(self, key: bytes) -> bytes | None:
         """Return a key's stored value, or None if the key is absent or the node is down."""
         return self.process.stored(key) if self.process is not None else None
+
+    @property
+    def rows(self) -> dict[bytes, bytes]:
+        """The rows of the engine by their engine keys, disregarding faults that mislead reads."""
+        return {key_of_place(place): row for place, row in self.engine.records.items()}
+
+    def place_of(self, key: bytes) -> bytes:
+        """Return the key under which the engine holds a row, or would hold a new one."""
+        places = places_of(key)
+        for place in places:
+            if place in self.engine.records:
+                return place
+        is_by_table = any(place.startswith(SPACE_BY_TABLE) for place in self.engine.records)
+        return places[-1] if is_by_table else key
+
+    def true_row(self, key: bytes) -> bytes | None:
+        """Return ``rows.get(key)``, without building that dict."""
+        return next(filter(None, map(self.engine.records.get, places_of(key))), None)
+
+    def unfinished_conversion(self) -> str:
+        """Describe a conversion of the layout that could have finished, but has not."""
+        process = self.process
+        if process is None or self.volatile or self.has_damaged_files or process.node.space.is_full:
+            return ""
+        text = unfinished_conversion(self.disk, self.engine.records)
+        return text and f"{self.name} {text}"
+
+    def check_rollback(self) -> None:
+        """Check the files as they are now, which is how a rollback after a crash finds them."""
+        if not self.has_damaged_files and (
+            text := misread_after_rollback(self.disk, self.engine.records)
+        ):
+            self.world.fail(f"no rollback: {self.name} {text}")
 
     # Starting and stopping.
 
@@ -414,10 +457,11 @@ class Machine:
 
     def rot(self, key: bytes) -> None:
         """Flip a bit of one record in the engine."""
-        stored = bytearray(self.engine.records[key])
+        place = self.place_of(key)
+        stored = bytearray(self.engine.records[place])
         at = self.random.randrange(len(stored))
         stored[at] ^= 1 << self.random.randrange(8)
-        self.engine.records[key] = bytes(stored)
+        self.engine.records[place] = bytes(stored)
         self.has_damaged_files = True
         self.note_lost_record(key)
 

@@ -38,10 +38,11 @@ from kvorum.simulator.runtime.connections import (
     SimulatedPeers,
 )
 from kvorum.simulator.runtime.disk import SyncSnapshot
-from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.simulator.runtime.engine import SimulatedEngine, places_of
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineDamaged, EngineFull
 from kvorum.storage.flush import MemtableFlush
+from kvorum.storage.layout import ConversionStep
 from kvorum.storage.store import Store
 from kvorum.storage.wal import WalSyncTicket
 from kvorum.storage.write_buffer import ENTRY_OVERHEAD_BYTES, strip_checksum
@@ -108,6 +109,8 @@ class SimulatedEnvironment(Environment):
             Exemption.UNCORRECTABLE_CLOCKS.when(machine.was_clock_set_back)
         ):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
+        if event == "layout_converted":
+            machine.check_rollback()
         if event == "generations_adopted":
             machine.world.observer.on_generations_adopted(self._process)
         if event == "topology_in_force":
@@ -197,10 +200,10 @@ class Process:
 
     def stored(self, key: bytes) -> bytes | None:
         """Read a key from the store on behalf of a checker, without injecting any faults."""
-        buffer, engine = self.store.buffer, self.machine.engine
+        buffer = self.store.buffer
         if self.machine.has_damaged_files and not buffer.overrides(key):
             # A checker must neither believe the damaged engine, nor reveal the damage to the node.
-            row = engine.records.get(key)
+            row = self.machine.true_row(key)
             return None if row is None else strip_checksum(key, row)
         self.is_being_inspected = True
         notes_reads, buffer.notes_reads = buffer.notes_reads, False
@@ -226,7 +229,7 @@ class Process:
             return True
         return key in self.unchecked_writes or (
             isinstance(engine, SimulatedEngine)
-            and key in engine.wrong_rows
+            and any(place in engine.wrong_rows for place in places_of(key))
             and not self.store.buffer.overrides(key)
         )
 
@@ -384,7 +387,10 @@ class Process:
         if logged:
             self.logged_at = self.schedule.now
         if logged and not (self.unsent or self.env.dirty or self.dies or self.close_after_turn):
-            if self.store.position > self.store.durable_position:
+            if (
+                self.store.position > self.store.durable_position
+                or self.store.buffer.conversion_step
+            ):
                 self.keep_disk_busy()
             return
         if not logged:
@@ -444,8 +450,11 @@ class Process:
             if frozen is not None:
                 self._flushing = True
                 self._after(
-                    FLUSH_SLICE_DELAY_US, self._flush_slice, MemtableFlush(buffer.engine, frozen)
+                    FLUSH_SLICE_DELAY_US, self._flush_slice, MemtableFlush(buffer.layout, frozen)
                 )
+        if (step := buffer.conversion_step) is not None and not step.is_started:
+            step.is_started = True
+            self._after(self.machine.conversion_pace.delay_us, self._convert, step)
 
     @property
     def syncs_slowly(self) -> bool:
@@ -488,6 +497,22 @@ class Process:
         self.store.buffer.retire()
         self.world.count("overlays moved into the engine")
         self.keep_disk_busy()
+
+    def _convert(self, step: ConversionStep) -> None:
+        if self._flushing:
+            self._after(self.machine.conversion_pace.delay_us, self._convert, step)
+            return
+        limit = min(step.limit, self.machine.conversion_pace.records)
+        try:
+            step.moved = self.store.buffer.layout.convert(step.is_by_table, limit)
+        except EngineDamaged:
+            self._on_engine_damaged()
+            return
+        except EngineFull as error:
+            step.error = str(error) or "the storage engine is unavailable"
+        self.world.count("conversion steps")
+        self.machine.check_rollback()
+        self.defer(step.on_done)
 
     # Shutdown.
 

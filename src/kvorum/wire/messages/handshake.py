@@ -136,6 +136,7 @@ class Welcome(Message, tag=2):
     compares_checks: bool = False
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
     put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.
+    layout: str = "ring"  # The ``Layout`` of the node's records, which a new member adopts.
 
 
 class Reject(Message, tag=3):

@@ -302,3 +302,8 @@ class StatusAnswer(Message, tag=30):
     # The node's restrictions in the partitions that it owns. Older nodes omit the field.
     restrictions: list[Restriction] | None = None
     disk_shared_with: list[str] = []  # The other nodes on this node's file system.
+    # The layout that the records have or are being converted to: "table", "ring", or "undecided" on
+    # a new disk. It is empty on a volatile node, and on a node that has only the ring layout.
+    layout: str = ""
+    converted_percent: int = -1  # The progress of a conversion, or -1 if there is none.
+    conversion_obstacle: str = ""  # Why the conversion is paused.

@@ -48,6 +48,7 @@ from kvorum.wire.messages.gossip import AnyGossipMessage
 from kvorum.wire.messages.handoff import HandoffMessage
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
 from kvorum.wire.messages.lag import LagProbe, LagReport
+from kvorum.wire.messages.layout import LayoutMessage
 from kvorum.wire.messages.listing import (
     KeysAnswer,
     KeyScanQuery,
@@ -133,6 +134,7 @@ Control = (
     | PagePartsResponse
     | StaleCopyMessage
     | RollbackMessage
+    | LayoutMessage
     | BackupMessage
     | BackupLogMessage
     | RangeQuery

@@ -42,6 +42,7 @@ from kvorum.wire.messages.changes import WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.hot_keys import TopQuery
+from kvorum.wire.messages.layout import LayoutChange
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
@@ -114,6 +115,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (AsideQuery(1, NONE, 1), OWN),
     (AsideDiscard(1, []), OWN),
     (RollbackClear(1), OWN),
+    (LayoutChange(1, "table"), OWN),
     (HashesQuery(1, [0]), OWN),
     (CopyQuery(1, [0]), OWN),
     (LogQuery(1, b"reader", 60), OWN),

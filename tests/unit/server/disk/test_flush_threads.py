@@ -179,10 +179,10 @@ def test_range_drop_is_retried_while_engine_is_unavailable(begin: Begin) -> None
     engine.commit([], [], [(b"a", b"1"), (b"b", b"2")])
     scan, outages = engine.scan, [EngineFull("away"), EngineFull("away")]
 
-    def scan_later(lo: bytes, hi: bytes, limit: int) -> Rows:
+    def scan_later(lo: bytes, hi: bytes, *limits: int) -> Rows:
         if outages:
             raise outages.pop()
-        return scan(lo, hi, limit)
+        return scan(lo, hi, *limits)
 
     loop = begin(engine, freeze_bytes=1)
     engine.scan = scan_later

@@ -1,0 +1,137 @@
+"""Serves scans in ring order from a store with the table layout, by reading ahead.
+
+Such a scan must merge all tables, which takes a seek in each. Backups, anti-entropy and the scrub
+ask for a few dozen rows at a time, so they would spend most of their time on seeks. A scan that
+continues an earlier one therefore reads a **window** with several rows for each table, and later
+scans are served from that window.
+
+A window stays valid for as long as a prefetched read does (``prefetch.py``): only a flush changes
+records, and its memtable hides them until it is retired.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import Final
+
+from kvorum.model.key_hashing import position_prefix_32
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.storage.engine import EngineDamaged, Ranges, Rows
+from kvorum.storage.key_ranges import is_cut_short, size_of
+from kvorum.storage.leaf_tables import LeafTables
+
+# Distances on the ring are measured in the upper 32 bits of positions.
+RING: Final = 1 << 32
+# A window has this many rows more than were asked for, and that many more for each table.
+AHEAD_ROWS: Final = 256
+AHEAD_ROWS_PER_TABLE: Final = 8
+AHEAD_BYTES: Final = 1 << 20
+WINDOWS_MAX: Final = 8
+REMEMBERED_ENDS: Final = 16
+
+# Returns the first rows of some tables in a range, with the limits of a scan. The arguments are
+# the tables, the bounds of the range, the limit on rows and the limit on bytes.
+Merge = Callable[[list[bytes], bytes, bytes, int, int], Rows]
+
+
+def _point(bound: bytes) -> int:
+    return RING if bound >= SPACE_HINTS else position_prefix_32(bound + b"\0\0\0\0")
+
+
+def _bound(point: int) -> bytes:
+    return SPACE_HINTS if point >= RING else SPACE_RECORDS + point.to_bytes(4, "big")
+
+
+class _Window:
+    """All rows with ``lo <= key < hi``."""
+
+    def __init__(self, lo: bytes, hi: bytes, rows: Rows, generation: int) -> None:
+        self.lo = lo
+        self.hi = hi
+        self.rows = rows
+        self.generation = generation
+
+
+class RingWindows:
+    """The windows of one store. Any thread may scan, because lists are only ever replaced."""
+
+    def __init__(self, leaves: LeafTables) -> None:
+        self._leaves = leaves
+        self._windows: list[_Window] = []
+        self._generation = 0  # A window is valid if its read began in the current generation.
+        self._ends: list[int] = []  # The points at which the latest reads have ended.
+        self._row_distance = RING  # The estimated distance between two rows.
+
+    def discard(self) -> None:
+        """Stop using all windows, including those that are being read."""
+        self._generation += 1
+        self._windows = []
+
+    def scan(
+        self, merge: Merge, tables: list[bytes], runs: Ranges, limit: int, most_bytes: int
+    ) -> Rows:
+        """Return the rows of all tables in some ranges, like `Engine.scan_runs`."""
+        rows: Rows = []
+        for lo, hi in runs:
+            while lo < hi:
+                window = self._find(lo)
+                if window is None:
+                    window = self._read(merge, tables, lo, hi, limit - len(rows), most_bytes)
+                found = window.rows
+                for at in range(bisect_left(found, (lo, b"")), len(found)):
+                    row = found[at]
+                    if row[0] >= hi:
+                        break
+                    rows.append(row)
+                    most_bytes -= len(row[1])
+                    if len(rows) >= limit or most_bytes < 0:
+                        return rows
+                lo = window.hi
+        return rows
+
+    def _find(self, key: bytes) -> _Window | None:
+        for window in self._windows:
+            if window.lo <= key < window.hi and window.generation == self._generation:
+                return window
+        return None
+
+    def _read(
+        self, merge: Merge, tables: list[bytes], lo: bytes, hi: bytes, limit: int, most_bytes: int
+    ) -> _Window:
+        """Return a window that begins at ``lo``, and may end before or after ``hi``."""
+        seeks, start = len(self._leaves.tables_between(lo, hi, tables)), _point(lo)
+        # Reading through a gap is worthwhile if it has fewer rows than the seeks that it saves.
+        gap_max = seeks * self._row_distance
+        if seeks > 1 and any(0 <= start - end <= gap_max for end in self._ends):
+            count = limit + AHEAD_ROWS + AHEAD_ROWS_PER_TABLE * len(tables)
+            # Beyond ``hi``, a window would need the seeks that a range with few tables avoids.
+            end = SPACE_HINTS if 4 * seeks > len(tables) else hi
+            try:
+                window = self._merge(merge, tables, lo, end, count, most_bytes + AHEAD_BYTES)
+            except EngineDamaged:
+                pass  # The damage may be beyond the rows that were asked for.
+            else:
+                self._windows = [window, *self._windows[: WINDOWS_MAX - 1]]
+                return window
+        return self._merge(merge, tables, lo, hi, limit, most_bytes)
+
+    def _merge(
+        self, merge: Merge, tables: list[bytes], lo: bytes, hi: bytes, limit: int, most_bytes: int
+    ) -> _Window:
+        generation, start = self._generation, _point(lo)
+        # A merge is cheapest if its range has fewer rows than its limit. Otherwise it reads rows
+        # of the first tables that those of the later tables displace.
+        end, wanted = hi, self._leaves.tables_between(lo, hi, tables)
+        guess = _bound(start + 1 + self._row_distance * limit * 3 // 4)
+        if len(wanted) > 1 and guess < hi:
+            end, wanted = guess, self._leaves.tables_between(lo, guess, tables)
+        rows = merge(wanted, lo, end, limit, most_bytes)
+        if is_cut_short(rows, limit, most_bytes):
+            end = rows[-1][0] + b"\0"
+            if end <= lo:
+                raise EngineDamaged("the storage engine has returned a key that is out of order")
+        if end < hi:
+            weight = max(len(rows), size_of(rows) * limit // (most_bytes + 1), 1)
+            self._row_distance = max((_point(end) - start) // weight, 1) * (1 if rows else 2)
+        self._leaves.learn(lo, end, rows)
+        self._ends = [_point(end), *self._ends[: REMEMBERED_ENDS - 1]]
+        return _Window(lo, end, rows, generation)

@@ -1,0 +1,19 @@
+"""Messages that change the layout of a node's records (``features/layout_conversion.py``)."""
+
+from kvorum.wire.messages import Message
+
+
+class LayoutChange(Message, tag=840):
+    """Client to node: starts a conversion. The response is ``LayoutChangeAccepted``."""
+
+    request: int
+    layout: str  # "table" or "ring"
+
+
+class LayoutChangeAccepted(Message, tag=841):
+    """Confirms that the node converts its records, and continues to do so after a restart."""
+
+    request: int
+
+
+LayoutMessage = LayoutChange | LayoutChangeAccepted
