@@ -41,6 +41,7 @@ nav:
       - Redis commands: redis.md
       - DynamoDB API: dynamodb.md
       - Testing DynamoDB programs: dynamodb-testing.md
+      - Vector search: vector-search.md
       - Import and export: import.md
       - Testing with failures: testing.md
   - Run a cluster:

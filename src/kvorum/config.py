@@ -46,6 +46,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     hint_bytes_max: int = 1 << 30
     hint_bytes_per_peer_max: int = 256 << 20
     missed_keys_bytes_max: int = 64 << 20
+    vector_cache_bytes_max: int = 512 << 20
     remembered_puts_max: int = 1_000_000
 
     # Timeouts and intervals.
@@ -193,6 +194,10 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Time limit for receiving an HTTP request. Large bodies get additional time."
         ),
         "http_idle_timeout_ms": "Time after which an idle HTTP connection is closed.",
+        "vector_cache_bytes_max": (
+            "Maximum memory for the vectors of DynamoDB vector indexes. Each search reads the "
+            "vectors that do not fit from the store, which is much slower."
+        ),
         "dynamodb_cors_origin": (
             "Origin of the web pages that may call the DynamoDB API (CORS), such as "
             "http://localhost:3000, or * for any origin."

@@ -45,6 +45,11 @@ written: 1000
 read:    1000
 left:    0
 """,
+    "vector_search.py": """\
+forgot password: How to reset a forgotten password (distance 0.41)
+my invoice: Where to download your invoices (distance 0.49)
+password: Ein vergessenes Passwort zurücksetzen (distance 0.67)
+""",
     "lookups.py": """\
 sessions of ann:    ['s1', 's2']
 after deleting ann: ['s3']
@@ -264,11 +269,16 @@ def test_code_blocks_produce_the_documented_output(
 def test_every_example_runs() -> None:
     scripts = {path.name for path in (ROOT / "examples").glob("*.py")}
     assert set(EXAMPLES) == {name for name in scripts if not name.startswith("web_")}
-    with running_cluster() as cluster:
+    with running_cluster(dynamodb=True) as cluster:
+        variables = {
+            "KVORUM_NODES": ",".join(cluster.addresses),
+            "AWS_ENDPOINT_URL_DYNAMODB": f"http://{cluster.processes['a'].dynamodb}",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
         for name, expected in EXAMPLES.items():
             result = subprocess.run(
                 [sys.executable, str(ROOT / "examples" / name)],
-                env=os.environ | {"KVORUM_NODES": ",".join(cluster.addresses)},
+                env=os.environ | variables,
                 capture_output=True,
                 text=True,
                 check=False,

@@ -17,6 +17,7 @@ REASONS = {
         "protocol/replicas/partition_state.py": 1,
         "features/rebalancing/paxos.py": 1,
         "server/http_drain.py": 1,
+        "dynamodb/vectors/requirements.py": 1,
     },
     "scales work or a timeout with the cluster": {
         "protocol/topology/sync.py": 1,

@@ -9,7 +9,7 @@ LOGGED: Final[tuple[str, ...]] = (
     "AttributeDefinitions", "BillingMode", "DeletionProtectionEnabled", "GlobalSecondaryIndexes",
     "GlobalSecondaryIndexUpdates", "KeySchema", "Limits", "LocalSecondaryIndexes",
     "OnDemandThroughput", "ProvisionedThroughput", "StreamSpecification", "TableClass", "TagKeys",
-    "TimeToLiveSpecification",
+    "TimeToLiveSpecification", "VectorIndexes", "VectorIndexUpdates",
 )  # fmt: skip
 
 

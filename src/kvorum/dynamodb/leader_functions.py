@@ -26,7 +26,7 @@ from kvorum.dynamodb.schema.attribute_values import Item, size_of
 from kvorum.dynamodb.schema.incremental_json import decode_item as decode_json
 from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem, Write
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, write_units
+from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, vector_bytes, write_units
 from kvorum.dynamodb.store.index_maintenance import (
     EXPIRY_GRACE_SECONDS,
     ITEM_END,
@@ -46,6 +46,7 @@ from kvorum.dynamodb.store.index_types import (
     IndexEntry,
     IndexKeys,
 )
+from kvorum.dynamodb.store.vector_entries import check_vector
 from kvorum.dynamodb.store.work_estimate import is_long_work
 from kvorum.errors import BAD_CONTEXT, CONFLICT
 from kvorum.features.atomic.key_turns import Unprepared
@@ -244,11 +245,14 @@ class _WriteEvaluation:
         if wanted is not None:
             size = max([size_of(item) for item in (self.old, new) if item] or [0])
             units = {
-                index.name: (index.is_global, self._units_in(index, new)) for index in self.indexes
+                index.name: (index.is_global, self._units_in(index, new))
+                for index in self.indexes
+                if index.vector is None
             }
             changed = {name: usage for name, usage in units.items() if usage[1]}
+            vectors = self._vector_usage(new)
             capacity = consumed_capacity_of(
-                wanted, self.write.table_name, write_units(size), changed
+                wanted, self.write.table_name, write_units(size), changed, vectors=vectors
             )
             if capacity is not None:
                 answer["ConsumedCapacity"] = capacity
@@ -272,6 +276,15 @@ class _WriteEvaluation:
                 metrics = {"ItemCollectionKey": {name: item[name]}, "SizeEstimateRangeGB": size}
                 return {"ItemCollectionMetrics": metrics}
         return {}
+
+    def _vector_usage(self, new: Item | None) -> dict[str, float]:
+        """Return the bytes that this write consumes in each vector index that it changes."""
+        usage: dict[str, float] = {}
+        for index in [index for index in self.indexes if index.vector is not None]:
+            before, after = index.project(self.old), index.project(new)
+            if before != after:
+                usage[index.name] = vector_bytes(max(size_of(before or {}), size_of(after or {})))
+        return usage
 
     def _units_in(self, index: IndexKeys, new: Item | None) -> float:
         """Return the write capacity units that this write consumes in an index."""
@@ -387,6 +400,8 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
                 # request were already validated.
                 raise invalid(UNSUPPORTED_KEY)
             check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
+            if index.vector is not None:
+                check_vector(index.name, index.vector, item)
         check_total_size(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
     old_item = item if new == old else decode_json(old) if tokens else None
     try:
@@ -477,8 +492,8 @@ def set_expiry(value: bytes | None, argument: bytes) -> Changed:
 @leader_function(CLAIM_ENTRY)
 def claim_entry(value: bytes | None, argument: bytes) -> Changed:
     """Reserve (claim) an index entry for a write, creating the entry if necessary."""
-    key, token, at = msgspec.json.decode(argument)
-    entry = claim(decode_entry(value) if value else None, key, token, at)
+    key, token, at, *content = msgspec.json.decode(argument)
+    entry = claim(decode_entry(value) if value else None, key, token, at, "".join(content))
     return Changed(encode(entry), expiry=expiry_of_entry(entry))
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from kvorum.dynamodb.leader_functions import register_functions
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.store.index_maintenance import ITEM_END
+from kvorum.dynamodb.vectors.feature import VectorSearch
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of
@@ -49,8 +50,8 @@ class NativePort(Feature):
         """Add this feature and the API's leader functions to a node that has no connections yet."""
         register_functions()
         feature = cls(runtime)
-        runtime.node.features.append(feature)
-        runtime.node.request_handlers.update(feature.request_handlers())
+        runtime.node.add_feature(feature)
+        runtime.node.add_feature(VectorSearch(runtime))
         runtime.node.feature(AtomicTables).groups.state_machine.on_expiry = feature._on_expiry
         runtime.node.tables.long_names.read_catalog = lambda then: feature.calls.read_names(then)
         for queue in (UNLOCK, CONFIRM, RELEASE):

@@ -29,6 +29,13 @@ def _describe_endpoints(call: ApiCall) -> Steps[bytes]:
     return encode({"Endpoints": [{"Address": call.client.host(), "CachePeriodInMinutes": 1440}]})
 
 
+def _search_vectors(call: ApiCall) -> Steps[bytes]:
+    # Imported on first use, because most nodes never search and should start without the cost.
+    from kvorum.dynamodb.vectors.search import search_vectors
+
+    return search_vectors(call)
+
+
 def unknown_operation(call: ApiCall) -> Steps[bytes]:
     """Reject a request whose ``X-Amz-Target`` header is not in ``SERVICES``."""
     yield from ()
@@ -60,6 +67,7 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"PutItem": operations.put_item,
     b"Query": query.query,
     b"Scan": query.scan,
+    b"SearchVectors": _search_vectors,
     b"TagResource": tags.tag_resource,
     b"TransactGetItems": transactions.transact_get_items,
     b"TransactWriteItems": transactions.transact_write_items,

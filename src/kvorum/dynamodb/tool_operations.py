@@ -36,6 +36,7 @@ from kvorum.dynamodb.tables.backfill import fill_if_small
 from kvorum.dynamodb.tables.deleted_tables import check_name_reusable
 from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.stream_specification import with_stream
+from kvorum.dynamodb.vectors.requirements import check_cluster
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.users import AccessLevel
 from kvorum.wire.messages import TableQuery, TableSet
@@ -269,6 +270,8 @@ def _open_restored(call: ApiCall, request: TableRequest) -> Steps[tuple[TableRec
     _, existing = yield from catalog.read(call, name, AccessLevel.ADMIN)
     if existing is not None:
         raise Failure("ResourceInUseException", f"Table already exists: {name}")
+    if any(index.vector for index in record.indexes):
+        check_cluster(call.node)
     table = yield from catalog.open(call, record)
     assert request.restoring is not None
     if request.restoring.storage not in ("", _storage_fingerprint(call, table)):

@@ -7,12 +7,14 @@ import msgspec
 from kvorum.dynamodb.errors import invalid
 from kvorum.dynamodb.schema.request_validation import table_arn
 from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord
-from kvorum.dynamodb.tables.index_definitions import described_keys
+from kvorum.dynamodb.tables.index_definitions import described_keys, described_projection
 from kvorum.dynamodb.tables.throughput import ON_DEMAND
+from kvorum.dynamodb.tables.vector_definitions import vector_definition
 from kvorum.emulator.item_calls import Document
 
 GLOBAL: Final = "GlobalSecondaryIndexes"
 LOCAL: Final = "LocalSecondaryIndexes"
+VECTOR: Final = "VectorIndexes"
 
 
 class Backup(msgspec.Struct):
@@ -102,6 +104,10 @@ def restored_definition(table: TableRecord, name: str, overrides: Document) -> D
             if keys.get(index["IndexName"]) != index["KeySchema"]:
                 raise invalid(f"The backup has no index {index['IndexName']} with these keys")
             used |= {key["AttributeName"] for key in index["KeySchema"]}
+    for index in definition.get(VECTOR, ()):
+        if index not in original.get(VECTOR, ()):
+            raise invalid(f"The backup has no vector index {index['IndexName']} of this definition")
+        used |= {element["AttributeName"] for element in index.get("SearchSchema", ())}
     definition["AttributeDefinitions"] = [
         {"AttributeName": key, "AttributeType": table.definitions[key]} for key in sorted(used)
     ]
@@ -117,11 +123,13 @@ def _throughput(record: TableRecord | IndexRecord) -> Document:
 def _indexes(table: TableRecord) -> dict[str, list[Document]]:
     indexes: dict[str, list[Document]] = {}
     for index in table.indexes:
-        included = {"NonKeyAttributes": index.attributes} if index.attributes else {}
+        if index.vector is not None:
+            indexes.setdefault(VECTOR, []).append(vector_definition(index))
+            continue
         described = {
             "IndexName": index.name,
             "KeySchema": described_keys(index.keys, index.hashes),
-            "Projection": {"ProjectionType": index.projection, **included},
+            "Projection": described_projection(index),
             **(_throughput(index) if index.is_global else {}),
         }
         indexes.setdefault(GLOBAL if index.is_global else LOCAL, []).append(described)

@@ -59,6 +59,7 @@ class RestoreTableFromBackup(NamedBackup, kw_only=True):
     billing_mode_override: Literal["PROVISIONED", "PAY_PER_REQUEST"] | None = None
     global_secondary_index_override: list[request_types.GlobalSecondaryIndex] | None = None
     local_secondary_index_override: list[request_types.LocalSecondaryIndex] | None = None
+    vector_index_override: list[request_types.VectorIndex] | None = None
     provisioned_throughput_override: request_types.ProvisionedThroughput | None = None
     on_demand_throughput_override: request_types.OnDemandThroughput | None = None
     sse_specification_override: request_types.SSESpecification | None = field(

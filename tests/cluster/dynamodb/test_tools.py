@@ -23,6 +23,7 @@ from kvorum.errors import BadRequest, NotAllowed
 from kvorum.server.tls.certificates import new_cluster
 from tests.support import leaks
 from tests.support.command_line import Terminal
+from tests.support.fakes import vectors
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.browser import open_browser
 from tests.support.processes.cluster import running_cluster
@@ -391,6 +392,38 @@ def test_one_table_is_restored_into_a_new_cluster_with_its_limit(api, terminal, 
         assert terminal.document() == {"Item": item("ann", 1)}
         assert terminal.run("table", "show", name, "--json", nodes) == 0
         assert terminal.document()["limits"] == {"requests": 500}
+
+
+def test_import_restore_and_admin_api_cover_a_vector_index(nodes, api, terminal, tmp_path):
+    def nearest(name):
+        request = vectors.search_request((0, 0), 2, "kind = :k", k="x", TableName=name)
+        return vectors.found(api.search_vectors(**request))
+
+    definition = vectors.vector_index(filters="kind")
+    api.create_table(**table("docs", "id"))
+    # This item is older than the index, and its vector does not fit it.
+    load(terminal, tmp_path, "docs", vectors.item("short", (0,), kind="x"))
+    api.update_table(
+        TableName="docs",
+        AttributeDefinitions=[{"AttributeName": "kind", "AttributeType": "S"}],
+        VectorIndexUpdates=[{"Create": definition}],
+    )
+    load(terminal, tmp_path, "docs", *(vectors.item(str(n), (n, 0), kind="x") for n in (3, 1, 2)))
+    (tmp_path / "bad.json").write_text(lines(vectors.item("bad", (1, 2, 3))))
+    assert terminal.run("import", "bad.json", "-t", "dynamodb.docs") != 0
+    assert "Expected: 2, Actual: 3" in terminal.stderr
+    assert nearest("docs") == [("1", 1), ("2", 2)]
+    assert terminal.run("backup", "backups") == 0
+    restore = ("restore", "backups", "--table", "dynamodb.docs", "--as", "dynamodb.docs-old")
+    assert terminal.run(*restore) == 0
+    assert terminal.stdout == b"ok: 4 records in dynamodb.docs-old\n"
+    assert nearest("docs-old") == nearest("docs")
+
+    before, after = (json.dumps(vectors.item("3", (x, 0), kind="x")) for x in (3, 0.5))
+    edit = json.dumps({"table": "dynamodb.docs", "before": before, "after": after}).encode()
+    url = f"http://{nodes.processes['b'].admin}/api/item"
+    urlopen(Request(url, edit, {"Content-Type": "application/json"})).close()
+    assert nearest("docs") == [("3", 0.5), ("1", 1)]
 
 
 def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, terminal, tmp_path):

@@ -11,6 +11,7 @@ from kvorum.backup.repository import now_in_utc
 from kvorum.cli.undo.dynamodb_items import ItemUndo
 from tests.support import leaks
 from tests.support.command_line import kvorum
+from tests.support.fakes import vectors
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
 from tests.support.undo import Incident
@@ -68,6 +69,16 @@ def items(api, name):
     indexed = api.scan(TableName=name, IndexName="by-state")["Items"]
     assert sorted(indexed, key=lambda found: float(found["at"]["N"])) == scanned
     return scanned
+
+
+def test_undo_reaches_a_vector_index(api, incident):
+    api.create_table(**table("docs", "id", VectorIndexes=[vectors.vector_index()]))
+    api.put_item(TableName="docs", Item=vectors.item("good", (3, 4)))
+    with incident.period():
+        for name in ("good", "bad"):
+            api.put_item(TableName="docs", Item=vectors.item(name, (0, 1)))
+    assert incident.undo("dynamodb.docs") == {"good": "restored", "bad": "deleted"}
+    assert vectors.found(api.search_vectors(**vectors.search_request((0, 0)))) == [("good", 5)]
 
 
 def test_undo_of_a_transaction_reaches_the_index_and_the_stream(node, api, incident):

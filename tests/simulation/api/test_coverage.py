@@ -22,6 +22,7 @@ REPEATS = defaultdict(
     undo=1,
     undo_some_keys=1,
     run_item_session=1,
+    search_vectors_beside_writes=1,
     write_in_sequence=1,
     follow=3,
     drop_consumers=3,

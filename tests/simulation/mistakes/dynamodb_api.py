@@ -1,9 +1,15 @@
 """Deliberate mistakes in the meaning of DynamoDB requests, which the API model must catch."""
 
+from unittest.mock import ANY
+
 from msgspec.structs import replace
 
 from kvorum.dynamodb.items import operations
 from kvorum.dynamodb.schema.request_types import DeleteItem
+from kvorum.dynamodb.store import vector_entries
+from kvorum.dynamodb.store.pending_write import PendingWrite
+from kvorum.dynamodb.vectors import search
+from kvorum.dynamodb.vectors.cache import VectorCache
 
 
 def delete_item_ignores_its_condition(patch):
@@ -17,3 +23,22 @@ def delete_item_ignores_its_condition(patch):
         return write_of(table, request, expressions)
 
     patch.setattr(operations, "write_of", without_condition)
+
+
+def writes_leave_stale_index_entries(patch):
+    """This alone is harmless, because readers judge each item by its current attributes."""
+    take_releases = PendingWrite.take_releases
+    patch.setattr(PendingWrite, "take_releases", lambda self: take_releases(self)[:0])
+
+
+def search_trusts_stale_index_entries(patch):
+    writes_leave_stale_index_entries(patch)
+    patch.setattr(search, "vector_entry_key", lambda *_: (b"", ANY))
+
+
+def vector_cache_misses_writes(patch):
+    patch.setattr(VectorCache, "_on_write", lambda self, key: None)
+
+
+def new_vector_keeps_its_stale_index_entry(patch):
+    patch.setattr(vector_entries, "xxh3_128_digest", lambda content: bytes(16))

@@ -68,8 +68,9 @@ def main():
     parser.add_argument(
         "--waiting", nargs="+", choices=KINDS, default=(), help="add such steps to every seed"
     )
+    parser.add_argument("--steps", nargs="+", help="use only these steps, which must suit --types")
     options = parser.parse_args()
-    choices = {"types": options.types, "waiting_kinds": options.waiting}
+    choices = {"types": options.types, "waiting_kinds": options.waiting, "kinds": options.steps}
     if options.seed is not None:
         return run_one(draw_seed(options.seed, **choices), options.shrink, options.trace)
     seeds = range(options.first, options.first + options.seeds)

@@ -89,7 +89,7 @@ def _draw_weights(random, kinds):
         kind: random.choice((STEPS[kind].weight, STEPS[kind].weight, 2))
         for kind in kinds
         if random.random() < share or STEPS[kind].weight >= 4
-    }
+    } or dict.fromkeys(kinds, 1)
 
 
 def _round_trip(plan):

@@ -255,13 +255,13 @@ def run_program(plan, keep_trace=False, until="", uses_commands=False):
     )
 
 
-def draw_seed(seed, types=TYPES, waiting_kinds=()):
+def draw_seed(seed, types=TYPES, waiting_kinds=(), kinds=None):
     """Return a seed's plan. With ``waiting_kinds``, it has steps of these kinds in any case."""
     if not (waiting_kinds or waiting.is_waiting_seed(seed)):
-        return draw_program(seed, types)
-    plan = draw_program(seed, types, members=waiting.draw_members(seed))
+        return draw_program(seed, types, kinds)
+    plan = draw_program(seed, types, kinds, members=waiting.draw_members(seed))
     return waiting.with_waiting(plan, waiting_kinds or waiting.KINDS)
 
 
-def run_seed(seed, types=TYPES, waiting_kinds=()):
-    return run_program(draw_seed(seed, types, waiting_kinds))
+def run_seed(seed, types=TYPES, waiting_kinds=(), kinds=None):
+    return run_program(draw_seed(seed, types, waiting_kinds, kinds))

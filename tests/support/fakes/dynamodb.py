@@ -18,6 +18,7 @@ from botocore.exceptions import ClientError
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import register_functions
+from kvorum.dynamodb.vectors.feature import VectorSearch
 from kvorum.dynamodb_server.service import DynamoApi
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
@@ -133,6 +134,8 @@ class DynamoNode(HttpNode):
     def open_port(self) -> None:
         self.api: Any = cast(Any, DynamoApi(cast(NodeDriver, self.driver), self.one.config, True))
         self.api.runtime._threads = cast(Any, SimpleNamespace(submit=_Work))
+        if not any(isinstance(feature, VectorSearch) for feature in self.one.node.features):
+            self.one.node.add_feature(VectorSearch(self.api.runtime))
 
     def call(self, operation: str, body: bytes, **headers: str) -> HttpResponse:
         """Send a raw request and return the response."""

@@ -11,6 +11,7 @@ from botocore.credentials import Credentials
 from kvorum.dynamodb.native_calls import NATIVE_OPERATIONS
 from kvorum.dynamodb.routes import SERVICES
 from tests.support.fakes.dynamodb import table as table_definition
+from tests.support.fakes.vectors import search_request
 from tests.support.rights.case import Case, Need
 from tests.support.rights.teams import disposable, dynamodb_response
 
@@ -149,6 +150,7 @@ CALLS = {
     **_pages("Query (index)", _with(Limit=1, IndexName="notes", **BY_NOTE)),
     **_pages("Scan", _with(Limit=1)),
     **_pages("Scan (index)", _with(Limit=1, IndexName="notes")),
+    "SearchVectors": Call(Need.READ, lambda name, _: search_request((0, 0), TableName=name)),
     "BatchGetItem": Call(Need.READ, lambda name, _: {"RequestItems": {name: {"Keys": [KEY]}}}),
     "BatchWriteItem": Call(
         Need.WRITE, lambda name, _: {"RequestItems": {name: [{"PutRequest": {"Item": NEW}}]}}

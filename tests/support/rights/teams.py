@@ -30,6 +30,7 @@ from kvorum.wire.messages.consumers import ConsumerOpen
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from tests.support.fakes.dynamodb import index
 from tests.support.fakes.dynamodb import table as table_definition
+from tests.support.fakes.vectors import numbers, vector_index
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.rights.case import Response, Result
 
@@ -151,12 +152,13 @@ def _fail(change: object) -> None:
 
 
 def definition_of(name: str) -> dict[str, Any]:
-    """Return the CreateTable request for a DynamoDB table with an index and a stream."""
+    """Return the CreateTable request for a DynamoDB table with indexes and a stream."""
     return table_definition(
         name,
         "id at",
         "note",
         GlobalSecondaryIndexes=[index("notes", "note")],
+        VectorIndexes=[vector_index()],
         StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"},
     )
 
@@ -226,6 +228,7 @@ class Teams:
         assert self.root.dynamodb("CreateTable", definition).result is Result.SERVED
         for key, at in (("k", "1"), ("k", "2"), (text, "1")):
             item = {"id": {"S": key}, "at": {"S": at}, "note": {"S": "n"}, "text": {"S": text}}
+            item["vector"] = {"L": numbers([1, 2])}
             written = self.root.dynamodb("PutItem", {"TableName": name, "Item": item})
             assert written.result is Result.SERVED
         storage = self.root.dynamodb("DescribeKeys", {"TableName": name}).document["Storage"]

@@ -21,7 +21,7 @@ from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.cli.importer.command import import_records
 from kvorum.cli.local.table_files.detection import may_define_tables, read_templates
-from kvorum.cli.local.table_files.documents import Document, Seed, read_text
+from kvorum.cli.local.table_files.documents import VECTOR_MEMBERS, Document, Seed, read_text
 from kvorum.cli.local.table_files.parameters import Parameters
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTable
@@ -141,6 +141,8 @@ def _definition_of(described: Document) -> Document:
             definition[kind] = [
                 _select_fields(index, "IndexName", "KeySchema", "Projection") for index in indexes
             ]
+    if indexes := described.get("VectorIndexes"):
+        definition["VectorIndexes"] = [_select_fields(index, *VECTOR_MEMBERS) for index in indexes]
     return definition
 
 

@@ -85,7 +85,7 @@ def _index_of(call: ApiCall, request: Page, table: DynamoTable) -> Steps[Seconda
     """Return the index that a request names, if any. Raises ``Failure`` if it cannot be read."""
     if request.index_name is None:
         return None
-    index = yield from index_of(call, table, request.index_name)
+    index = yield from index_of(call, table, request.index_name, type(request).__name__)
     if index.is_global and request.consistent_read:
         raise invalid("Consistent reads are not supported on global secondary indexes")
     return index

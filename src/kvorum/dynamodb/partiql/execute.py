@@ -216,7 +216,7 @@ def _index_of(
     if not statement.index_name:
         return None
     try:
-        index = yield from index_of(call, table, statement.index_name)
+        index = yield from index_of(call, table, statement.index_name, "Scan")
     except Failure as failure:
         if failure.status >= 500:
             raise

@@ -37,6 +37,7 @@ if not TYPE_CHECKING:
     Value = AttributeValue
     Item = dict[str, AttributeValue]
 
+DIMENSIONS_MAX = 4096  # Of a vector.
 NAME_PATTERN = "^[a-zA-Z0-9_.-]+$"
 Name: TypeAlias = Annotated[str, Meta(min_length=3, max_length=255, pattern=NAME_PATTERN)]
 # The length of an attribute name is checked in ``attribute_values.py``.
@@ -171,6 +172,18 @@ class Scan(Page, kw_only=True):
     total_segments: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     segment: Annotated[int, Meta(ge=0, le=999_999)] | None = None
     scan_filter: dict[AttributeName, Condition] | None = None
+
+
+class SearchVectors(Shape, kw_only=True):
+    table_name: Name
+    index_name: Name
+    search_vector: Annotated[list[Value], Meta(min_length=1, max_length=DIMENSIONS_MAX)]
+    top_k: Positive
+    search_condition_expression: str | None = None
+    projection_expression: str | None = None
+    expression_attribute_names: Tokens | None = None
+    expression_attribute_values: Item | None = None
+    return_consumed_capacity: Capacity | None = None
 
 
 # Batches.
@@ -327,6 +340,24 @@ class GlobalSecondaryIndex(Shape):
     warm_throughput: WarmThroughput | None = None
 
 
+class VectorAttributeDefinition(Shape):
+    attribute_name: KeyName
+
+
+class SearchSchemaElement(Shape):
+    attribute_name: KeyName
+    search_schema_element_type: Literal["HASH", "INLINE_FILTER"]
+
+
+class VectorIndex(Shape):
+    index_name: Name
+    vector_attribute: VectorAttributeDefinition
+    projection: Projection
+    dimensions: Positive
+    distance_function: Literal["DOT_PRODUCT", "COSINE", "EUCLIDEAN"]
+    search_schema: Annotated[list[SearchSchemaElement], Meta(min_length=1)] | None = None
+
+
 class StreamSpecification(Shape):
     stream_enabled: bool
     stream_view_type: (
@@ -369,6 +400,7 @@ class CreateTable(DynamoTableSpec, kw_only=True):
     key_schema: KeySchema | None = None
     local_secondary_indexes: list[LocalSecondaryIndex] | None = None
     global_secondary_indexes: list[GlobalSecondaryIndex] | None = None
+    vector_indexes: list[VectorIndex] | None = None
     tags: list[Tag] | None = None
 
 
@@ -393,8 +425,18 @@ class GlobalSecondaryIndexUpdate(Shape):
     delete: DeleteGlobalSecondaryIndexAction | None = None
 
 
+class DeleteVectorIndexAction(Shape):
+    index_name: Name
+
+
+class VectorIndexUpdate(Shape):
+    create: VectorIndex | None = None
+    delete: DeleteVectorIndexAction | None = None
+
+
 class UpdateTable(DynamoTableSpec, kw_only=True):
     global_secondary_index_updates: list[GlobalSecondaryIndexUpdate] | None = None
+    vector_index_updates: list[VectorIndexUpdate] | None = None
 
 
 class NamedTable(Shape):

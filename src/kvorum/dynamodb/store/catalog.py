@@ -35,7 +35,7 @@ from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from kvorum.dynamodb.schema.request_validation import table_named
 from kvorum.dynamodb.store.index_maintenance import check_keys
-from kvorum.dynamodb.store.index_types import IndexKeys
+from kvorum.dynamodb.store.index_types import IndexKeys, VectorKeys
 from kvorum.dynamodb.store.lineage import (
     Lineage,
     lineage_of,
@@ -43,6 +43,7 @@ from kvorum.dynamodb.store.lineage import (
     may_have_lost_writes_since,
 )
 from kvorum.dynamodb.store.log_reader import read_log_ends
+from kvorum.dynamodb.store.vector_entries import check_vector
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.records.causal_context import context_clock
 from kvorum.model.tables import TableSettings
@@ -65,11 +66,23 @@ UPDATE_ATTEMPTS: Final = 8
 LOG_GROWTH_MAX: Final = 1 << 48
 
 
+class VectorRecord(msgspec.Struct):
+    """The stored settings that only a vector index has."""
+
+    dimensions: int
+    distance: str  # "COSINE", "DOT_PRODUCT" or "EUCLIDEAN"
+    hash_key: str  # The name of the search schema's HASH attribute, or "" if there is none.
+    shards: int  # See ``vector_entries.py``.
+
+
 class IndexRecord(msgspec.Struct, omit_defaults=True):
-    """The stored description of a secondary index."""
+    """The stored description of a secondary index or a vector index."""
 
     number: int  # Identifies the index within its table.
     name: str
+    # For a vector index, the vector attribute followed by the attributes of the search schema. The
+    # vector attribute has no type definition, so a release without vector indexes fails to open the
+    # table, instead of writing items without their entries.
     keys: list[str]
     projection: str  # "ALL", "KEYS_ONLY" or "INCLUDE"
     attributes: list[str] = []  # The non-key attributes of an "INCLUDE" projection.
@@ -87,6 +100,23 @@ class IndexRecord(msgspec.Struct, omit_defaults=True):
     # None if the index is complete.
     filled_to: str | None = None
     hashes: int = 1  # Number of leading attributes in ``keys`` that form the partition key.
+    vector: VectorRecord | None = None
+
+    @property
+    def defined_keys(self) -> list[str]:
+        """The attributes in ``keys`` that need an attribute definition."""
+        return self.keys if self.vector is None else self.keys[1:]
+
+    @property
+    def filters(self) -> list[str]:
+        """The inline filter attributes of a vector index."""
+        vector = self.vector
+        return [] if vector is None else [one for one in self.keys[1:] if one != vector.hash_key]
+
+    @property
+    def projected_count(self) -> int:
+        """How many attributes count toward the table's limit on projected attributes."""
+        return len(self.attributes) + (self.vector is not None) + len(self.filters)
 
 
 class StreamRecord(msgspec.Struct, omit_defaults=True):
@@ -218,30 +248,35 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
 
 
 class SecondaryIndex:
-    """A secondary index of an open table."""
+    """A secondary index or vector index of an open table."""
 
     def __init__(
         self, record: IndexRecord, table: TableRecord, table_id: bytes, gigabytes: int
     ) -> None:
+        """``gigabytes`` is an upper bound on the size of the table."""
         self.id = table_id  # The id of the native table that stores the index entries.
         self.number = record.number
         self.name = record.name
-        self.schema = table.schema_of(record.keys, record.hashes)
+        vector = None
+        if (stored := record.vector) is None:
+            self.schema = table.schema_of(record.keys, record.hashes)
+        else:
+            self.schema = table.schema_of([stored.hash_key] if stored.hash_key else [])
+            filters = list(table.schema_of(record.filters).attributes)
+            vector = VectorKeys(
+                record.keys[0], stored.dimensions, stored.distance, filters, stored.shards
+            )
         self.is_global = record.is_global
         self.is_filled = record.filled_to is None
         self.is_repairing = table.is_repairing and not self.is_filled
-        self.gigabytes = gigabytes  # An upper bound on the size of the table, in gigabytes.
         # The names of the projected attributes, or None if all attributes are projected.
         self.attributes: dict[str, None] | None = None
         if record.projection != "ALL":
             self.attributes = dict.fromkeys([*table.keys, *record.keys, *record.attributes])
-
-    @property
-    def keys(self) -> IndexKeys:
-        """The definition of the index, as it is sent to the Raft leader with each write."""
         attributes = None if self.attributes is None else list(self.attributes)
-        return IndexKeys(
-            self.number, self.name, self.schema, self.is_global, attributes, self.gigabytes
+        # The definition of the index, as it is sent to the Raft leader with each write.
+        self.keys = IndexKeys(
+            self.number, self.name, self.schema, self.is_global, attributes, gigabytes, vector
         )
 
 
@@ -273,6 +308,9 @@ class DynamoTable:
         """Raise ``Failure`` if the item has a value that is invalid as an index key."""
         for index in reversed(self.indexes):
             check_keys(index.name, index.schema, item, is_update)
+            # The values of an update are only samples, so its vector is left to the leader.
+            if index.keys.vector is not None and not is_update:
+                check_vector(index.name, index.keys.vector, item)
 
     def check_scalars(self, nested: Collection[str]) -> None:
         """Raise ``Failure`` if an expression uses a key attribute as a map or list.
@@ -305,7 +343,8 @@ class DynamoTable:
                         " failover, and may lack items until then. Try again later",
                     )
                 if not index.is_filled:
-                    raise invalid(f"Cannot read from backfilling global secondary index: {name}")
+                    kind = "global secondary" if index.keys.vector is None else "vector"
+                    raise invalid(f"Cannot read from backfilling {kind} index: {name}")
                 return index
         raise invalid(f"The table does not have the specified index: {name}")
 

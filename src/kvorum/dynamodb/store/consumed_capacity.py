@@ -9,8 +9,11 @@ from kvorum.dynamodb.schema.request_validation import table_named
 
 READ_BYTES: Final = 4096
 WRITE_BYTES: Final = 1024
+VECTOR_BYTES_MIN: Final = 1024
 _GLOBAL: Final = "GlobalSecondaryIndexes"
 _LOCAL: Final = "LocalSecondaryIndexes"
+_VECTOR: Final = "VectorIndexes"
+_VECTOR_WRITE: Final = "VectorWriteRequestBytes"
 
 
 def read_units(size: int, consistent: bool | None) -> float:
@@ -24,17 +27,24 @@ def write_units(size: int) -> float:
     return float(max(1, -(-size // WRITE_BYTES)))
 
 
+def vector_bytes(size: int) -> float:
+    """Return the bytes that are charged for a search or a write of a vector index."""
+    return float(max(VECTOR_BYTES_MIN, size))
+
+
 def consumed_capacity_of(
     wanted: str | None,
     table: str,
     units: float,
     indexes: Mapping[str, tuple[bool, float]] = {},
     kind: str = "",
+    vectors: Mapping[str, float] = {},
 ) -> dict[str, Any] | None:
     """Build the ConsumedCapacity of a response, or return None if the request did not ask for it.
 
     ``indexes`` maps each index name to whether the index is global and to its units. For
-    transactions, ``kind`` is "Read" or "Write".
+    transactions, ``kind`` is "Read" or "Write". ``vectors`` has the bytes that were written to each
+    vector index, which do not count as capacity units.
     """
     if wanted in (None, "NONE"):
         return None
@@ -51,6 +61,8 @@ def consumed_capacity_of(
             capacity.setdefault(_GLOBAL if is_global else _LOCAL, {})[name] = unit_members(
                 index_units
             )
+        if vectors:
+            capacity[_VECTOR] = {name: {_VECTOR_WRITE: size} for name, size in vectors.items()}
     return capacity
 
 
@@ -60,7 +72,9 @@ class CapacityTotals:
     Each write must be sent with ``options``, so that its response includes these figures.
     """
 
-    __slots__ = ("_collections", "_indexes", "_requested_names", "_tables", "_wanted", "options")
+    __slots__ = (
+        "_collections", "_indexes", "_requested_names", "_tables", "_vectors", "_wanted", "options",
+    )  # fmt: skip
 
     def __init__(self, tables: Iterable[str], wanted: str | None, metrics: str | None) -> None:
         self._wanted = wanted
@@ -70,6 +84,7 @@ class CapacityTotals:
         self._indexes: dict[str, dict[str, tuple[bool, float]]] = {
             name: {} for name in self._tables
         }
+        self._vectors: dict[str, dict[str, float]] = {}
         self._collections: dict[str, list[Any]] = {}
         self.options: dict[str, str] = {}
         if wanted not in (None, "NONE"):
@@ -90,6 +105,9 @@ class CapacityTotals:
             for name, index_capacity in capacity.get(kind, {}).items():
                 units = index_capacity["CapacityUnits"] + indexes.get(name, (False, 0.0))[1]
                 indexes[name] = (kind == _GLOBAL, units)
+        for name, usage in capacity.get(_VECTOR, {}).items():
+            vectors = self._vectors.setdefault(table, {})
+            vectors[name] = vectors.get(name, 0.0) + usage[_VECTOR_WRITE]
         collection = document.get("ItemCollectionMetrics")
         if collection is not None and collection not in self._collections.get(table, ()):
             self._collections.setdefault(table, []).append(collection)
@@ -113,10 +131,10 @@ class CapacityTotals:
                 for index, (is_global, index_units) in self._indexes[name].items()
             }
             if units:
-                requested_name = self._requested_names[name]
+                requested_name, vectors = self._requested_names[name], self._vectors.get(name, {})
                 capacity.append(
                     consumed_capacity_of(
-                        self._wanted, requested_name, factor * units, indexes, kind
+                        self._wanted, requested_name, factor * units, indexes, kind, vectors
                     )
                 )
         if capacity:

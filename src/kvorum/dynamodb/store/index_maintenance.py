@@ -20,6 +20,7 @@ also expire on their own some time after the item, so an item whose lifetime is 
 claims needs new ones.
 """
 
+from base64 import b64encode
 from typing import Any, Final
 
 from kvorum.dynamodb.errors import EmptyKeyValue, invalid, invalid_parameter
@@ -31,6 +32,7 @@ from kvorum.dynamodb.schema.key_encoding import (
     key_bytes,
 )
 from kvorum.dynamodb.store.index_types import EntriesMissing, IndexedWrite, IndexEntry, IndexKeys
+from kvorum.dynamodb.store.vector_entries import content_of, vector_entry_key
 from kvorum.model.key_hashing import blake2b
 
 # In a stored value, separates the item's JSON from the tokens that link it to its index entries.
@@ -81,6 +83,21 @@ def index_entry_key(schema: KeySchema, item: Item | None, digest: bytes) -> Stor
     sort_key = ATTRIBUTE_END.join(map(escaped, ranges))
     end = ATTRIBUTE_END if len(sort_key) <= SORT_KEY_PREFIX_BYTES else b""
     return partition_key, sort_key[:SORT_KEY_PREFIX_BYTES] + end + digest
+
+
+def entry_key_in(index: IndexKeys, item: Item | None, digest: bytes) -> StorageKey | None:
+    """Like ``index_entry_key``, for an index that may be a vector index."""
+    if index.vector is None or item is None:
+        return index_entry_key(index.schema, item, digest)
+    content = content_of(index.vector, item)
+    return None if content is None else vector_entry_key(index, item, content, digest)
+
+
+def entry_content(index: IndexKeys, item: Item | None) -> str:
+    """Return ``IndexEntry.content`` for an item. It is empty unless the index is a vector index."""
+    if index.vector is None or item is None:
+        return ""
+    return b64encode(content_of(index.vector, item) or b"").decode()
 
 
 def escaped(sort_key: bytes) -> bytes:
@@ -185,13 +202,14 @@ def reconcile_claims(
     """
     new_tokens: Tokens = {}
     missing: list[tuple[int, bytes, bytes]] = []
+    contents: dict[str, str] = {}
     expiry = expiry_of(new, write.expiry, write.at)
     claimed = dict.fromkeys(write.claimed if token_covers(write.token, expiry) else ())
     released = [(*entry_key, write.token) for entry_key in write.claimed]
     for index in write.indexes:
         number = index.number
-        after = index_entry_key(index.schema, new, write.digest)
-        before = index_entry_key(index.schema, old, write.digest) if number in tokens else None
+        after = entry_key_in(index, new, write.digest)
+        before = entry_key_in(index, old, write.digest) if number in tokens else None
         if after is not None and after == before and token_covers(tokens[number], expiry):
             new_tokens[number] = tokens[number]
             continue
@@ -204,8 +222,10 @@ def reconcile_claims(
             released.remove((number, *after, write.token))
         else:
             missing.append((number, *after))
+            if index.vector is not None:
+                contents[str(number)] = entry_content(index, new)
     if missing:
-        raise EntriesMissing(missing, expiry)
+        raise EntriesMissing(missing, expiry, contents)
     return new_tokens, [
         [number, *[p.hex() for p in entry_key], token] for number, *entry_key, token in released
     ]
@@ -217,10 +237,12 @@ def expiry_of_entry(entry: IndexEntry) -> int:
     return max(ends) if all(ends) else 0
 
 
-def claim(entry: IndexEntry | None, key: Item, token: str, at: int) -> IndexEntry:
+def claim(
+    entry: IndexEntry | None, key: Item, token: str, at: int, content: str = ""
+) -> IndexEntry:
     """Return the index entry with an added reservation (claim) for the write with ``token``."""
     claims = {} if entry is None else entry.claims
-    return IndexEntry(key, claims | {token: at})
+    return IndexEntry(key, claims | {token: at}, content)
 
 
 def release(entry: IndexEntry | None, tokens: list[str]) -> IndexEntry | None:
@@ -228,4 +250,4 @@ def release(entry: IndexEntry | None, tokens: list[str]) -> IndexEntry | None:
     if entry is None:
         return None
     claims = {token: at for token, at in entry.claims.items() if token not in tokens}
-    return IndexEntry(entry.key, claims) if claims else None
+    return IndexEntry(entry.key, claims, entry.content) if claims else None

@@ -6,9 +6,19 @@ import msgspec
 
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.schema.attribute_values import Item
-from kvorum.dynamodb.schema.key_encoding import KeySchema
+from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 
 ENTRIES_MISSING: Final = "EntriesMissing"
+
+
+class VectorKeys(msgspec.Struct, array_like=True):
+    """The part of a vector index's definition that secondary indexes lack."""
+
+    attribute: str
+    dimensions: int
+    distance: str
+    filters: list[KeyAttribute]
+    shards: int
 
 
 class IndexKeys(msgspec.Struct, array_like=True):
@@ -23,10 +33,14 @@ class IndexKeys(msgspec.Struct, array_like=True):
     # An upper bound, in gigabytes, on the total size of the items that share one partition key (an
     # item collection).
     gigabytes: int = 1
+    # Set for a vector index, whose ``schema`` has only the HASH attribute, if there is one.
+    vector: VectorKeys | None = None
 
     def project(self, item: Item | None) -> Item | None:
         """Return the item's projected attributes, or None if it is not in this index."""
         if item is None or not all(name in item for name in self.schema.names):
+            return None
+        if self.vector is not None and self.vector.attribute not in item:
             return None
         if self.attributes is None:
             return item
@@ -52,17 +66,24 @@ class IndexedWrite(msgspec.Struct, array_like=True):
 class EntriesMissing(Failure):
     """Tells the writer that it must reserve more index entries before the item is written."""
 
-    def __init__(self, entry_keys: list[tuple[int, bytes, bytes]], expiry: int) -> None:
+    def __init__(
+        self, entry_keys: list[tuple[int, bytes, bytes]], expiry: int, contents: dict[str, str]
+    ) -> None:
+        """``contents`` has the contents of the entries of vector indexes, by index number."""
         encoded = [
             [number, *[part.hex() for part in storage_key]] for number, *storage_key in entry_keys
         ]
         super().__init__(ENTRIES_MISSING, "", Places=encoded, Expiry=expiry)
+        if contents:
+            self.fields["Contents"] = contents
 
 
-class IndexEntry(msgspec.Struct):
+class IndexEntry(msgspec.Struct, omit_defaults=True):
     """A stored index entry."""
 
     key: Item  # The primary key of the item.
     # The claims (reservations by writes) that keep this entry alive. Maps each claim's token to the
     # time at which it was made, in microseconds since 1970.
     claims: dict[str, int] = {}
+    # In a vector index, the entry's content in Base64 (``vector_entries.py``).
+    content: str = ""

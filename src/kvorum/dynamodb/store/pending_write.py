@@ -24,8 +24,9 @@ from kvorum.dynamodb.store.index_maintenance import (
     ITEM_END,
     StorageKey,
     digest_of,
+    entry_content,
+    entry_key_in,
     expiry_of,
-    index_entry_key,
     token_covers,
     token_of,
 )
@@ -162,20 +163,27 @@ class PendingWrite:
             (number, bytes.fromhex(partition_key), bytes.fromhex(sort_key))
             for number, partition_key, sort_key in missing.fields["Places"]
         ]
-        return self._claim(entries, missing.fields["Expiry"])
+        return self._claim(entries, missing.fields["Expiry"], missing.fields.get("Contents", {}))
 
     def claim_expected(
         self, indexes: tuple[SecondaryIndex, ...], old: Item | None, new: Item | None
     ) -> list[NodeRequest]:
         """Build the requests that claim the entries for a change from ``old`` to ``new``."""
         entries: list[EntryKey] = []
+        contents: dict[str, str] = {}
         for index in indexes:
-            key = index_entry_key(index.schema, new, self._digest)
-            if key is not None and key != index_entry_key(index.schema, old, self._digest):
+            key = entry_key_in(index.keys, new, self._digest)
+            if key is not None and key != entry_key_in(index.keys, old, self._digest):
                 entries.append((index.number, key[0], key[1]))
-        return self._claim(entries, expiry_of(new, self.write.table.expiry, self._written_at()))
+                if index.keys.vector is not None:
+                    contents[str(index.number)] = entry_content(index.keys, new)
+        expiry = expiry_of(new, self.write.table.expiry, self._written_at())
+        return self._claim(entries, expiry, contents)
 
-    def _claim(self, entries: list[EntryKey], expiry: int) -> list[NodeRequest]:
+    def _claim(
+        self, entries: list[EntryKey], expiry: int, contents: dict[str, str]
+    ) -> list[NodeRequest]:
+        """``contents`` is as in ``EntriesMissing``."""
         call, requests = self.call, []
         if not self.claimed or not token_covers(self.token, expiry):
             if not self.is_in_doubt:  # Otherwise, the attempt in doubt may rely on these claims.
@@ -185,10 +193,12 @@ class PendingWrite:
             self.token = token_of(call.new_put_id(), expiry)
             self.claimed = []
         key = self.write.table.schema.only(self.write.item)
-        argument = encode([key, self.token, call.env.wall])
+        claim = [key, self.token, call.env.wall]
         for entry in entries:
             if entry not in self.claimed:
                 self.claimed.append(entry)
+                content = contents.get(str(entry[0]))
+                argument = encode([*claim, content] if content else claim)
                 requests.append(self._change_entry(entry, CLAIM_ENTRY, argument))
         return requests
 

@@ -23,13 +23,18 @@ import msgspec
 
 from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
-from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
+from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure, invalid
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex, TableRecord, not_found
 from kvorum.dynamodb.store.commit_records import unlock
 from kvorum.dynamodb.store.fences import raise_fences
-from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
+from kvorum.dynamodb.store.index_maintenance import (
+    StorageKey,
+    digest_of,
+    entry_content,
+    entry_key_in,
+)
 from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import write_all
@@ -61,8 +66,11 @@ RETRIES_MAX: Final = 3
 # Backfill work that is done on behalf of a request.
 
 
-def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryIndex]:
+def index_of(call: ApiCall, table: DynamoTable, name: str, operation: str) -> Steps[SecondaryIndex]:
     """Return an index for reading. Raises ``Failure`` if it does not become complete in time."""
+    for index in table.indexes:
+        if index.name == name and (index.keys.vector is None) == (operation == "SearchVectors"):
+            raise invalid(f"{operation} operation not supported on this index type")
     if all(index.name != name or index.is_filled for index in table.indexes):
         return table.index(name)
     catalog, env = call.api.catalog, call.env
@@ -296,9 +304,10 @@ def _examine(
             is_outdated = sets_expiry and (not table.expiry or table.expiry in item)
             new_in = []
             for index in indexes:
-                entry = index_entry_key(index.schema, item, digest_of(storage_key))
+                entry = entry_key_in(index.keys, item, digest_of(storage_key))
                 if entry is not None and index.number in tokens:
-                    findings.claims.append(Claim(index.id, entry, key, tokens[index.number]))
+                    token, content = tokens[index.number], entry_content(index.keys, item)
+                    findings.claims.append(Claim(index.id, entry, key, token, content))
                 elif entry is not None:
                     new_in.append(index)
             if is_outdated or new_in:

@@ -23,7 +23,7 @@ from kvorum.dynamodb.schema.item_json import attributes_in
 from kvorum.dynamodb.store.bulk_reads import bulk_get
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.commit_records import unlock
-from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
+from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, entry_key_in
 from kvorum.dynamodb.streams.records import value_in
 from kvorum.dynamodb.tables.index_repair import release_unused
 from kvorum.features.atomic.feature import AtomicTables
@@ -90,15 +90,14 @@ def _release_claims(call: ApiCall, table_id: bytes, values: list[bytes]) -> Step
     table = yield from _table_of(call, table_id)
     if table is None:
         return
-    schemas = [table.schema, *[index.schema for index in table.indexes]]
-    names = {name for schema in schemas for name in schema.names}
+    names = {*table.record.keys, *[name for index in table.record.indexes for name in index.keys]}
     releases: list[NodeRequest] = []
     for value in values:
         json, tokens = json_of(value), tokens_of(value)
         item = yield from call.compute(json, partial(attributes_in, json, names))
         digest = digest_of(table.schema.key_in(item))
         for index in table.indexes:
-            key = index_entry_key(index.schema, item, digest)
+            key = entry_key_in(index.keys, item, digest)
             if key is not None and index.number in tokens:
                 argument = encode([tokens[index.number]])
                 releases.append(call.change_request(index.id, key, RELEASE_ENTRY, argument))

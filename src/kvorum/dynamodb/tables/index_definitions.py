@@ -94,7 +94,7 @@ def index_record(
                 "Index KeySchema does not have the same leading hash key as table KeySchema for"
                 f" index: {name}. index hash key: {index_keys[0]}, table hash key: {keys[0]}"
             )
-    _check_projection(definition.projection)
+    check_projection(definition.projection)
     record = IndexRecord(
         number,
         name,
@@ -104,7 +104,7 @@ def index_record(
         is_global,
         hashes=hashes,
     )
-    included = len(record.attributes) + sum(len(other.attributes) for other in others)
+    included = len(record.attributes) + sum(other.projected_count for other in others)
     if included > INCLUDED_MAX:
         raise invalid_parameter(
             f"Total number of NonKeyAttributes must not exceed {INCLUDED_MAX}; they are {included}"
@@ -171,7 +171,8 @@ def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
     return names, hashes
 
 
-def _check_projection(projection: Projection) -> None:
+def check_projection(projection: Projection) -> None:
+    """Raise ``Failure`` if the type of a projection does not fit its attributes."""
     kind, included = projection.projection_type, projection.non_key_attributes
     if kind is None:
         raise invalid_parameter("Unknown ProjectionType: null")
@@ -192,17 +193,19 @@ def described_keys(keys: list[str], hashes: int = 1) -> list[dict[str, str]]:
     ]
 
 
+def described_projection(index: IndexRecord) -> dict[str, Any]:
+    included = {"NonKeyAttributes": index.attributes} if index.attributes else {}
+    return {"ProjectionType": index.projection, **included}
+
+
 def described_index(
     index: IndexRecord, arn: str, size: tuple[int, int], status: str, now: float
 ) -> dict[str, Any]:
     """Describe an index for a response. ``arn`` and ``status`` are those of its table."""
-    projection: dict[str, Any] = {"ProjectionType": index.projection}
-    if index.attributes:
-        projection["NonKeyAttributes"] = index.attributes
     description: dict[str, Any] = {
         "IndexName": index.name,
         "KeySchema": described_keys(index.keys, index.hashes),
-        "Projection": projection,
+        "Projection": described_projection(index),
         "IndexSizeBytes": size[1],
         "ItemCount": size[0],
         "IndexArn": f"{arn}/index/{index.name}",

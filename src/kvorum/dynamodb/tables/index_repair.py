@@ -24,7 +24,7 @@ from kvorum.dynamodb.node_call import REQUESTS_PER_YIELD, NodeRequest
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
+from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, entry_key_in
 from kvorum.dynamodb.store.index_types import IndexEntry
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
@@ -41,6 +41,7 @@ class Claim(NamedTuple):
     storage_key: StorageKey
     key: Item  # The primary key of the item.
     token: str
+    content: str = ""  # See ``IndexEntry``.
 
 
 def restore_claims(call: ApiCall, claims: Sequence[Claim]) -> Steps[None]:
@@ -55,7 +56,7 @@ def restore_claims(call: ApiCall, claims: Sequence[Claim]) -> Steps[None]:
                 claim.index_id,
                 claim.storage_key,
                 CLAIM_ENTRY,
-                encode([claim.key, claim.token, wall]),
+                encode([claim.key, claim.token, wall, *filter(None, [claim.content])]),
             )
             for claim, entry in zip(claims, entries, strict=True)
             if entry is None or claim.token not in decode_entry(entry).claims
@@ -134,7 +135,7 @@ def _unused_tokens(
         return []
     used = None
     digest = digest_of(table.schema.key_of(entry.key))
-    if value is not None and index_entry_key(index.schema, decode_item(value), digest) == entry_key:
+    if value is not None and entry_key_in(index.keys, decode_item(value), digest) == entry_key:
         used = tokens_of(value).get(index.number)
         if used not in entry.claims:
             # The item needs this index entry, but the item's own reservation of the entry is

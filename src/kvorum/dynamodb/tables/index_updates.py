@@ -1,6 +1,6 @@
 """Validates the GlobalSecondaryIndexUpdates of UpdateTable, and applies them to a description."""
 
-from typing import Any
+from collections.abc import Mapping
 
 import msgspec
 
@@ -9,6 +9,7 @@ from kvorum.dynamodb.schema.request_types import (
     GlobalSecondaryIndexUpdate,
     UpdateGlobalSecondaryIndexAction,
     UpdateTable,
+    VectorIndexUpdate,
 )
 from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord, not_found
 from kvorum.dynamodb.tables.index_definitions import GLOBAL_MAX, check_defined, index_record
@@ -43,17 +44,9 @@ def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
 
 def with_updates(record: TableRecord, request: UpdateTable, now: float) -> TableRecord:
     """Apply a request's global index updates to a table description. Raises ``Failure``."""
-    updates = request.global_secondary_index_updates or []
-    changed = [update for update in updates if update.update is None]
-    filling = [index.name for index in record.indexes if index.filled_to is not None]
-    deleted = [update.delete.index_name for update in changed if update.delete is not None]
-    if len(changed) > 1 or (changed and filling and filling != deleted):
-        raise Failure(
-            "LimitExceededException",
-            "Subscriber limit exceeded: Only 1 online index can be created or deleted"
-            " simultaneously per table",
-        )
-    for update in updates:
+    for update in request.global_secondary_index_updates or ():
+        if update.update is None:
+            check_one_at_a_time(record, request)
         record = _with_update(record, request, update, now)
     for index in record.indexes:
         if record.billing != ON_DEMAND and index.is_global and not index.read_units:
@@ -63,56 +56,90 @@ def with_updates(record: TableRecord, request: UpdateTable, now: float) -> Table
     return record
 
 
+def creations_and_deletions(
+    request: UpdateTable,
+) -> list[GlobalSecondaryIndexUpdate | VectorIndexUpdate]:
+    """Return the updates that add or remove an index of any kind."""
+    updates = request.global_secondary_index_updates or []
+    return [*[one for one in updates if one.update is None], *(request.vector_index_updates or ())]
+
+
+def check_one_at_a_time(record: TableRecord, request: UpdateTable) -> None:
+    """Raise ``Failure`` if a request would add or remove an index while another one changes."""
+    changed = creations_and_deletions(request)
+    filling = [index.name for index in record.indexes if index.filled_to is not None]
+    deleted = [update.delete.index_name for update in changed if update.delete is not None]
+    if len(changed) > 1 or (filling and filling != deleted):
+        raise Failure(
+            "LimitExceededException",
+            "Subscriber limit exceeded: Only 1 online index can be created or deleted"
+            " simultaneously per table",
+        )
+
+
+def with_index(record: TableRecord, index: IndexRecord, types: Mapping[str, str]) -> TableRecord:
+    """Add an index that needs a backfill. ``types`` has the types of its attributes."""
+    used = {key: types[key] for key in index.defined_keys}
+    if any(record.definitions.get(key, kind) != kind for key, kind in used.items()):
+        raise invalid(
+            "Attributes cannot be redefined. Please check that your attribute has the same type"
+            " as previously defined."
+        )
+    return msgspec.structs.replace(
+        record,
+        indexes=[*record.indexes, msgspec.structs.replace(index, filled_to="")],
+        definitions=record.definitions | used,
+        last_index=index.number,
+    )
+
+
+def without_index(record: TableRecord, name: str) -> TableRecord:
+    """Remove an index, and the attribute definitions that only this index has used."""
+    indexes = [index for index in record.indexes if index.name != name]
+    keys = {key for index in indexes for key in index.keys} | set(record.keys)
+    return msgspec.structs.replace(
+        record,
+        indexes=indexes,
+        definitions={key: kind for key, kind in record.definitions.items() if key in keys},
+        is_repairing=record.is_repairing and bool(indexes),
+    )
+
+
 def _with_update(
     record: TableRecord, request: UpdateTable, update: GlobalSecondaryIndexUpdate, now: float
 ) -> TableRecord:
-    indexes = {index.name: index for index in record.indexes}
-    changes: dict[str, Any] = {}
+    global_names = [one.name for one in record.indexes if one.is_global and one.vector is None]
     if update.create is not None:
-        number = record.last_index + 1
-        if update.create.index_name in indexes:
+        if any(index.name == update.create.index_name for index in record.indexes):
             raise invalid("Attempting to create an index which already exists")
-        definitions = {
+        types = {
             definition.attribute_name: definition.attribute_type
             for definition in request.attribute_definitions or ()
         }
-        check_defined(update.create.key_schema, list(definitions))
+        check_defined(update.create.key_schema, list(types))
+        number = record.last_index + 1
         created = index_record(update.create, number, record.keys, record.billing, record.indexes)
-        used = {key: definitions[key] for key in created.keys}
-        if any(record.definitions.get(key, kind) != kind for key, kind in used.items()):
-            raise invalid(
-                "Attributes cannot be redefined. Please check that your attribute has the same type"
-                " as previously defined."
-            )
-        created.created, created.filled_to = now, ""
-        indexes[created.name] = created
-        if len([index for index in indexes.values() if index.is_global]) > GLOBAL_MAX:
+        record = with_index(record, msgspec.structs.replace(created, created=now), types)
+        if len(global_names) >= GLOBAL_MAX:
             raise Failure(
                 "LimitExceededException",
                 "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table"
                 f" limit of {GLOBAL_MAX}",
             )
-        changes = {"definitions": record.definitions | used, "last_index": number}
-    else:
-        action = update.delete or update.update
-        assert action is not None
-        name = action.index_name
-        existing = indexes.get(name)
-        if existing is None or not existing.is_global:
-            if update.delete is not None:
-                raise not_found(name)
-            raise _blocked()
-        if update.delete is not None:
-            del indexes[name]
-            keys = {key for index in indexes.values() for key in index.keys} | set(record.keys)
-            remaining = {key: kind for key, kind in record.definitions.items() if key in keys}
-            changes = {
-                "definitions": remaining,
-                "is_repairing": record.is_repairing and bool(indexes),
-            }
-        elif update.update is not None:
-            indexes[name] = _with_units(record, existing, update.update, now)
-    return msgspec.structs.replace(record, indexes=list(indexes.values()), **changes)
+        return record
+    if update.delete is not None:
+        if update.delete.index_name not in global_names:
+            raise not_found(update.delete.index_name)
+        return without_index(record, update.delete.index_name)
+    action = update.update
+    assert action is not None
+    if action.index_name not in global_names:
+        raise _blocked()
+    indexes = [
+        _with_units(record, index, action, now) if index.name == action.index_name else index
+        for index in record.indexes
+    ]
+    return msgspec.structs.replace(record, indexes=indexes)
 
 
 def _with_units(

@@ -40,7 +40,11 @@ from kvorum.dynamodb.tables.index_definitions import (
     index_records,
     keys_of,
 )
-from kvorum.dynamodb.tables.index_updates import check_updates, with_updates
+from kvorum.dynamodb.tables.index_updates import (
+    check_updates,
+    creations_and_deletions,
+    with_updates,
+)
 from kvorum.dynamodb.tables.stream_specification import (
     check_specification,
     described_streams,
@@ -55,6 +59,13 @@ from kvorum.dynamodb.tables.throughput import (
     updated_warm_throughput,
     with_provisioned_throughput,
 )
+from kvorum.dynamodb.tables.vector_definitions import (
+    check_vector_table,
+    described_vector_index,
+    vector_records,
+    with_vector_updates,
+)
+from kvorum.dynamodb.vectors.requirements import check_cluster
 from kvorum.model.users import AccessLevel
 
 T = TypeVar("T", bound=request_types.Shape)
@@ -66,12 +77,11 @@ TTL_CHANGE_INTERVAL_SECONDS: Final = 3600
 # Members that are omitted from the description of a table that is being deleted.
 OMITTED_WHEN_DELETING: Final = (
     "AttributeDefinitions", "KeySchema", "CreationDateTime", "LocalSecondaryIndexes",
-    "GlobalSecondaryIndexes", "SSEDescription",
+    "GlobalSecondaryIndexes", "VectorIndexes", "SSEDescription",
 )  # fmt: skip
 # Parameters that have an effect in AWS. kvorum rejects them, because it cannot provide that effect.
 UNSUPPORTED_PARAMETERS: Final = (
     "GlobalTableSourceArn", "GlobalTableWitnessUpdates", "ReplicaUpdates", "ResourcePolicy",
-    "VectorIndexUpdates", "VectorIndexes",
 )  # fmt: skip
 
 
@@ -153,7 +163,7 @@ def _types_of_keys(
 ) -> dict[str, str]:
     """Return the types of the key attributes. Raises ``Failure`` if a definition is unused."""
     defined = [definition.attribute_name for definition in definitions]
-    used = list(dict.fromkeys([*keys, *[name for index in indexes for name in index.keys]]))
+    used = list(dict.fromkeys([*keys, *[name for index in indexes for name in index.defined_keys]]))
     if len(defined) > len(used):
         raise invalid_parameter(
             "Some AttributeDefinitions are not used. AttributeDefinitions:"
@@ -248,23 +258,25 @@ def table_description(call: ApiCall, record: TableRecord, status: str) -> dict[s
             "SSEType": "KMS",
             "KMSMasterKeyArn": key,
         }
-    for kind, is_global in (("Global", True), ("Local", False)):
-        indexes = [index for index in record.indexes if index.is_global == is_global]
-        if indexes:
-            description[f"{kind}SecondaryIndexes"] = [
-                described_index(
-                    index,
-                    description["TableArn"],
-                    catalog.size_of(record.entries_in(index)),
-                    status,
-                    now,
-                )
-                for index in indexes
-            ]
+    for index in record.indexes:
+        _add_index(description, index, catalog.size_of(record.entries_in(index)), status, now)
     description |= described_streams(record, description["TableArn"])
     if record.table_class:
         description["TableClassSummary"] = {"TableClass": record.table_class}
     return description
+
+
+def _add_index(
+    description: dict[str, Any], index: IndexRecord, size: tuple[int, int], status: str, now: float
+) -> None:
+    """Add an index to the TableDescription's list for its kind of index."""
+    arn = description["TableArn"]
+    if index.vector is not None:
+        member, described = "VectorIndexes", described_vector_index(index, arn, size, status)
+    else:
+        member = "GlobalSecondaryIndexes" if index.is_global else "LocalSecondaryIndexes"
+        described = described_index(index, arn, size, status, now)
+    description.setdefault(member, []).append(described)
 
 
 def arn_of(call: ApiCall, name: str) -> str:
@@ -282,7 +294,9 @@ def _checked_definition(request: CreateTable) -> TableRecord:
     check_specification(request.stream_specification)
     keys = _check_keys(request)
     indexes = index_records(request, keys, billing)
+    indexes += vector_records(request, indexes)
     definitions = _types_of_keys(request.attribute_definitions or [], keys, indexes)
+    check_vector_table(indexes, definitions, billing)
     tags = with_tags({}, request.tags or [])
     return TableRecord(
         name, "", 0.0, definitions, keys, tags=tags, indexes=indexes, last_index=len(indexes)
@@ -305,6 +319,8 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     if record is not None and not (call.is_retry and _schema_of(record) == _schema_of(initial)):
         raise _already_exists(name)
     if record is None:
+        if request.vector_indexes:
+            check_cluster(call.node)
         yield from deleted_tables.check_name_reusable(call, name)
         initial.id = str(UUID(bytes=call.next_put_id(), version=4))
         initial.created = call.env.wall // 1000 / 1000
@@ -322,7 +338,9 @@ def create_table(call: ApiCall) -> Steps[bytes]:
 
 def _schema_of(record: TableRecord) -> object:
     """Return the keys and indexes of a table, in a form that can be compared."""
-    indexes = [(one.name, one.keys, one.projection, one.attributes) for one in record.indexes]
+    indexes = [
+        (one.name, one.keys, one.projection, one.attributes, one.vector) for one in record.indexes
+    ]
     return record.keys, record.definitions, indexes
 
 
@@ -369,7 +387,7 @@ def _delete(call: ApiCall, name: str) -> Steps[bytes]:
 
 
 def update_table(call: ApiCall) -> Steps[bytes]:
-    """UpdateTable: change a table's settings, global indexes or stream."""
+    """UpdateTable: change a table's settings, global or vector indexes, or stream."""
     request = yield from _read_table_request(call, UpdateTable)
     name = checked_name(request.table_name)
     check_specification(request.stream_specification)
@@ -383,6 +401,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
         request.on_demand_throughput,
         request.warm_throughput,
         request.global_secondary_index_updates or None,
+        request.vector_index_updates or None,
     )
     if all(setting is None for setting in settings):
         raise invalid(
@@ -398,10 +417,13 @@ def update_table(call: ApiCall) -> Steps[bytes]:
         ends = yield from call.api.catalog.log_ends(call)
 
     def changed(record: TableRecord) -> TableRecord:
+        check_vector_table(record.indexes, {}, request.billing_mode or record.billing)
         if request.billing_mode is not None or request.provisioned_throughput is not None:
             _check_billing(request, request.billing_mode or record.billing)
         now = call.env.wall / 1_000_000
         updated = with_updates(_with_settings(record, request, now), request, now)
+        updated = with_vector_updates(updated, request, now)
+        check_vector_table(updated.indexes, updated.definitions, updated.billing)
         if request.stream_specification is not None:
             updated = with_stream(call, updated, request.stream_specification, ends)
         return updated
@@ -409,7 +431,9 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     stored, old = yield from call.api.catalog.read(call, name, AccessLevel.ADMIN)
     if stored is None or old is None:
         raise not_found(name)
-    if any(update.update is None for update in request.global_secondary_index_updates or ()):
+    if any(update.create for update in request.vector_index_updates or ()):
+        check_cluster(call.node)
+    if creations_and_deletions(request):
         old = yield from fill_if_small(call, old)
     record = yield from change(call, name, changed)
     if record.needs_backfill:
@@ -425,8 +449,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     description["ProvisionedThroughput"] = described_units(reported, now)
     for index in old.indexes:
         if index.number not in [remaining.number for remaining in record.indexes]:
-            deleted = described_index(index, description["TableArn"], (0, 0), "DELETING", now)
-            description.setdefault("GlobalSecondaryIndexes", []).append(deleted)
+            _add_index(description, index, (0, 0), "DELETING", now)
             yield from call.api.catalog.drop_table(call, record.entries_in(index))
     updates = [
         update.update for update in request.global_secondary_index_updates or () if update.update

@@ -89,6 +89,7 @@ from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.stale_copies import StaleCopyMessage
 from kvorum.wire.messages.tracing import TraceMessage
 from kvorum.wire.messages.users import UserMessage
+from kvorum.wire.messages.vectors import VectorQuery, VectorResponse
 
 Control = (
     TablesUpdate
@@ -158,6 +159,8 @@ Control = (
     | HistoryOfferResponse
     | FenceQuery
     | FenceResponse
+    | VectorQuery
+    | VectorResponse
     | DescriptionQuery
     | DescriptionResponse
     | LogSurveyQuery

@@ -170,20 +170,15 @@ def use_unsupported_parameters(s):
         "KeySchema": key_schema("id"),
         "AttributeDefinitions": definitions({"id": "S"}),
     }
-    region, index = [{"Create": {"RegionName": "us-east-1"}}], {"IndexName": "vectors"}
+    region = [{"Create": {"RegionName": "us-east-1"}}]
     for name, value in (
         ("ResourcePolicy", "{}"),
         ("GlobalTableSourceArn", "arn:aws:dynamodb::123456789012:global-table/source"),
-        ("VectorIndexes", [index]),
     ):
         s.expect("CreateTable", creation | {"TableName": s.new_name(), name: value}, REFUSED)
     update = {"TableName": s.plain_table().name, "DeletionProtectionEnabled": False}
-    for name, value in (
-        ("ReplicaUpdates", region),
-        ("GlobalTableWitnessUpdates", region),
-        ("VectorIndexUpdates", [{"Delete": index}]),
-    ):
-        s.expect("UpdateTable", update | {name: value}, REFUSED)
+    for name in ("ReplicaUpdates", "GlobalTableWitnessUpdates"):
+        s.expect("UpdateTable", update | {name: region}, REFUSED)
 
 
 @exercise(rounds=6)

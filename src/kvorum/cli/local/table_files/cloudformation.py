@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from kvorum.cli.local.table_files.documents import Document, Seed, text_of
+from kvorum.cli.local.table_files.documents import VECTOR_MEMBERS, Document, Seed, text_of
 from kvorum.cli.local.table_files.intrinsics import Template
 
 SIMPLE_TABLE: Final = "AWS::Serverless::SimpleTable"
@@ -51,6 +51,11 @@ def _table(file: Path, template: Template, name: str, resource: Document) -> See
         for entry in template.shallow(properties.get(kind)) or ():
             if index := template.select(entry, "IndexName", "KeySchema", "Projection"):
                 definition.setdefault(kind, []).append(index)
+    for entry in template.shallow(properties.get("VectorIndexes")) or ():
+        if index := template.select(entry, *VECTOR_MEMBERS):
+            # A template may give a number as text, for example through a parameter.
+            index["Dimensions"] = int(text_of(index["Dimensions"]))
+            definition.setdefault("VectorIndexes", []).append(index)
     if stream := template.select(properties.get("StreamSpecification"), "StreamViewType"):
         definition["StreamSpecification"] = stream | {"StreamEnabled": True}
     expiry = template.shallow(properties.get("TimeToLiveSpecification"))

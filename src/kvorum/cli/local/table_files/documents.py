@@ -21,6 +21,11 @@ FILE_CHARACTERS_MAX: Final = 512 << 20  # A NoSQL Workbench model includes its i
 EXPANDED_VALUES_MAX: Final = 1_000_000
 CHARACTERS_PER_VALUE: Final = 64  # A long text counts as several values.
 
+# The members that define a vector index, in CreateTable, in DescribeTable and in a template.
+VECTOR_MEMBERS = (
+    "IndexName", "VectorAttribute", "SearchSchema", "Projection", "Dimensions", "DistanceFunction",
+)  # fmt: skip
+
 
 class Seed(NamedTuple):
     """One table to create, and its items."""
