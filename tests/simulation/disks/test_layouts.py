@@ -234,9 +234,12 @@ def start_believes_the_identity(patch):
     patch.setattr(layout.RecordLayout, "load", believing)
 
 
-def keeps_the_old_format(patch):
-    patch.setattr(store, "FORMAT_WITH_LAYOUT", 1)
-    patch.setattr(identity, "FORMAT_WITH_LAYOUT", 1)
+def admits_earlier_releases_at_once(patch):
+    def with_layout(old, wanted):
+        new = identity.with_layout(old, wanted)
+        return identity.with_oldest_format(new) if wanted == "ring" else new
+
+    patch.setattr(store, "with_layout", with_layout)
 
 
 @pytest.mark.long
@@ -246,7 +249,7 @@ def keeps_the_old_format(patch):
     [
         (reads_only_the_target, "false damage"),
         (start_believes_the_identity, "false damage"),
-        (keeps_the_old_format, "no rollback"),
+        (admits_earlier_releases_at_once, "no rollback"),
     ],
 )
 def test_mistake_in_a_conversion_is_caught(mistake, checker, monkeypatch):
