@@ -15,6 +15,11 @@ class PageView(ABC):
 
     # The page ends before it evaluates more items than this. None stands for the usual limits.
     items_max: int | None = None
+    # If the view sorts the items: the engine keys between which it needs them all. They replace the
+    # page's own bounds, and the view omits the items before ExclusiveStartKey.
+    sorted_range: tuple[bytes, bytes] | None = None
+    # The number of items that the view has held back, which the page should read in addition.
+    held_count = 0
 
     @abstractmethod
     def restart(self) -> None:
@@ -53,5 +58,5 @@ class Hooks(ABC):
         index: SecondaryIndex | None,
         bounds: tuple[bytes, bytes],
         reverse: bool,
-    ) -> PageView:
-        """Return the view for a page that reads between two engine keys."""
+    ) -> PageView | None:
+        """Return the view, if any, for a page that reads between two engine keys."""

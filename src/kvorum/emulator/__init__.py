@@ -4,7 +4,9 @@ The package relies on being the only node, and nothing but that command installs
 is its HTTP port, and ``routes.py`` passes each call through the parts that are in use:
 
 - ``faults.py`` fails or delays the calls that a test has selected.
+- ``item_order.py`` sorts the items of small tables by key.
 - ``strict/`` behaves as badly as AWS is allowed to.
+- ``trial.py`` and ``undo_log.py`` let a test harness repeat a test with selected behaviors.
 - ``table_settings.py`` and ``backups.py`` add operations that deployments need. They store their
   data through ``records.py``.
 

@@ -13,6 +13,7 @@ class Behavior(StrEnum):
     SHORT_PAGES = "short-pages"
     UNPROCESSED_ITEMS = "unprocessed-items"
     BATCH_ORDER = "batch-order"
+    SCAN_ORDER = "scan-order"
     EMPTY_STREAM_PAGES = "empty-stream-pages"
     LATE_EXPIRY = "late-expiry"
     CONFLICTS = "conflicts"

@@ -18,6 +18,7 @@ from kvorum.emulator.fault_rules import FaultRule, checked_rule
 from kvorum.emulator.records import all_tables
 from kvorum.emulator.routes import Emulator
 from kvorum.emulator.strict.late_expiry import delete_expired
+from kvorum.emulator.trial import Result, Selection, Trial
 
 T = TypeVar("T")
 
@@ -25,6 +26,15 @@ T = TypeVar("T")
 class _Strictness(msgspec.Struct, forbid_unknown_fields=True):
     enabled: bool = True
     without: list[str] = []
+
+
+class _TrialStart(msgspec.Struct, forbid_unknown_fields=True):
+    selection: Selection
+    without: list[str] = []
+
+
+class _Deletion(msgspec.Struct, forbid_unknown_fields=True):
+    tables: list[str]
 
 
 class _Reset(msgspec.Struct, forbid_unknown_fields=True):
@@ -60,6 +70,11 @@ class Control:
             "DELETE /kvorum/faults": self._clear_faults,
             "GET /kvorum/explanations": self._get_explanations,
             "GET /kvorum/tables": self._get_tables,
+            "DELETE /kvorum/tables": self._delete_tables,
+            "PUT /kvorum/trial": self._start_trial,
+            "DELETE /kvorum/trial": self._end_trial,
+            "POST /kvorum/checkpoint": self._checkpoint,
+            "POST /kvorum/rollback": self._roll_back,
             "POST /kvorum/empty": self._empty,
             "POST /kvorum/reset": self._reset,
         }
@@ -84,15 +99,35 @@ class Control:
 
     def _set_strict(self, call: ApiCall) -> Steps[bytes]:
         request = _decode(call, _Strictness)
-        try:
-            behaviors = behaviors_without(request.without)
-        except ValueError as error:
-            raise invalid(str(error)) from None
+        behaviors = _behaviors_without(request.without)
         call.outlive_connection()
         yield from self._emulator.strict.configure(
             call, behaviors if request.enabled else frozenset()
         )
         return (yield from self._get_strict(call))
+
+    def _start_trial(self, call: ApiCall) -> Steps[bytes]:
+        request = _decode(call, _TrialStart)
+        behaviors = _behaviors_without(request.without)
+        call.outlive_connection()
+        yield from self._emulator.strict.configure(call, behaviors, Trial(request.selection))
+        return b"{}"
+
+    def _end_trial(self, call: ApiCall) -> Steps[bytes]:
+        """Switch strict mode off. The result is empty if the test has configured it itself."""
+        trial = self._emulator.strict.trial
+        call.outlive_connection()
+        yield from self.stop(call)
+        return encode(trial.result() if trial else Result())
+
+    def _checkpoint(self, call: ApiCall) -> Steps[bytes]:
+        yield from self._emulator.undo_log.checkpoint(call)
+        return b"{}"
+
+    def _roll_back(self, call: ApiCall) -> Steps[bytes]:
+        call.outlive_connection()
+        yield from self._emulator.undo_log.roll_back(call)
+        return b"{}"
 
     def _settle(self, call: ApiCall) -> Steps[bytes]:
         yield from ()
@@ -124,6 +159,12 @@ class Control:
         """List the tables. Unlike ListTables, this is never affected by a fault rule."""
         return encode({"tables": [record.name for record in (yield from all_tables(call))]})
 
+    def _delete_tables(self, call: ApiCall) -> Steps[bytes]:
+        names = _decode(call, _Deletion).tables
+        call.outlive_connection()
+        yield from reset.delete_tables(call, self._emulator.settings, names)
+        return b"{}"
+
     def _empty(self, call: ApiCall) -> Steps[bytes]:
         names = _decode(call, _Empty).tables
         if names is None:
@@ -136,9 +177,18 @@ class Control:
         emulator, keep = self._emulator, _decode(call, _Reset).keep
         call.outlive_connection()
         emulator.faults.clear()
+        emulator.undo_log.clear()
+        emulator.orders.clear()
         yield from reset.delete_data(call, self._address, emulator.settings, keep)
         emulator.explanations.clear()
         return (yield from self.start(call))
+
+
+def _behaviors_without(names: list[str]) -> frozenset[Behavior]:
+    try:
+        return behaviors_without(names)
+    except ValueError as error:
+        raise invalid(str(error)) from None
 
 
 def _decode(call: ApiCall, kind: type[T]) -> T:

@@ -13,6 +13,8 @@ import msgspec
 import structlog
 
 from kvorum.dynamodb.runtime import ApiRuntime
+from kvorum.emulator.behaviors import Behavior
+from kvorum.emulator.trial import Cause, Trial
 
 KEPT_MAX: Final = 100
 FOLLOW_UPS_MAX: Final = 10_000  # Beyond this number, the oldest can no longer withdraw anything.
@@ -97,6 +99,10 @@ class Explanations:
             if occurrence in self._unlogged:
                 self._unlogged.remove(occurrence)
 
+    def is_withdrawn(self, explanation: Explanation) -> bool:
+        """Return whether all occurrences of an explanation have got their follow-ups."""
+        return explanation in self._tallies and not self._tallies[explanation].count
+
     def recent(self) -> list[dict[str, object]]:
         """Return the explanations as documents, of which the last has occurred most recently."""
         return [
@@ -134,11 +140,48 @@ class Explainer(NamedTuple):
 
     explanations: Explanations
     caller: str
+    program_call: str = ""  # As in the request header.
+    trial: Trial | None = None
+
+    def allows(self, behavior: Behavior, is_between_calls: bool = False) -> bool:
+        """Return whether the running trial, if any, allows a behavior at this call's line."""
+        trial = self.trial
+        return not trial or trial.selection.allows(Cause(self.caller, behavior, is_between_calls))
+
+    def is_other_call(self, program_call: str) -> bool:
+        """Return whether a request with this header may be from another call of the program."""
+        return not program_call or program_call != self.program_call
+
+    def misbehave(
+        self,
+        behavior: Behavior,
+        problem: str,
+        fix: str,
+        follow_ups: Collection[Hashable] = (),
+        is_between_calls: bool = False,
+    ) -> bool:
+        """Return whether a behavior may use an opportunity, and explain the behavior if so."""
+        is_allowed = self.allows(behavior, is_between_calls)
+        explanation = Explanation(str(behavior), problem, fix, self.caller)
+        if is_allowed:
+            self.explanations.add(explanation, follow_ups)
+        if self.trial is not None:
+            cause = Cause(self.caller, behavior, is_between_calls)
+            if is_allowed:
+                is_handled = partial(self.explanations.is_withdrawn, explanation)
+                self.trial.on_effect(cause, problem, fix, is_handled)
+            else:
+                self.trial.on_prevented(cause)
+        return is_allowed
 
     def add(
         self, cause: str, problem: str, fix: str, follow_ups: Collection[Hashable] = ()
     ) -> None:
-        self.explanations.add(Explanation(str(cause), problem, fix, self.caller), follow_ups)
+        """Explain something that has occurred."""
+        if isinstance(cause, Behavior):
+            self.misbehave(cause, problem, fix, follow_ups)
+        else:
+            self.explanations.add(Explanation(cause, problem, fix, self.caller), follow_ups)
 
     def on_follow_up(self, follow_up: Hashable) -> None:
         self.explanations.on_follow_up(follow_up, self.caller)

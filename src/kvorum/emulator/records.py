@@ -7,12 +7,15 @@ from typing import Final
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, REPLACE_ITEM
 from kvorum.dynamodb.runtime import NO_CLIENT, Steps
 from kvorum.dynamodb.store.catalog import CATALOG, DynamoTable, TableRecord
 from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.index_maintenance import StorageKey
+from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
+from kvorum.dynamodb.store.writes import write_all
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
@@ -22,6 +25,7 @@ BACKUPS_KEY: Final = b"emulator backups"
 BACKUP_ITEMS_KEY: Final = b"emulator backup items"
 LATE_EXPIRY_KEY: Final = b"emulator late expiry"
 TABLES_PER_READ: Final = 100
+WRITES_AT_ONCE: Final = 100
 
 
 def read_records(call: ApiCall, partition_key: bytes, prefix: bytes = b"") -> Steps[list[bytes]]:
@@ -83,6 +87,15 @@ def all_items(call: ApiCall, table: DynamoTable) -> Steps[list[bytes]]:
     low, high = ring_segment_start(0, 1), ring_segment_start(1, 1)
     yield from call.unthrottled(walk_ring(call, table.id, low, high, take, wants_all=True))
     return items
+
+
+def write_items(call: ApiCall, writes: list[ItemWrite]) -> Steps[None]:
+    """Run any number of writes. Raises ``Failure``."""
+    for first in range(0, len(writes), WRITES_AT_ONCE):
+        group = writes[first : first + WRITES_AT_ONCE]
+        for answer in (yield from call.unthrottled(write_all(call, group))):
+            if isinstance(answer, Failure):
+                raise answer
 
 
 @contextmanager

@@ -12,7 +12,6 @@ from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.request_types import DeleteItem
 from kvorum.dynamodb.store.catalog import CATALOG
 from kvorum.dynamodb.store.index_maintenance import StorageKey
-from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables import deleted_tables
 from kvorum.emulator.records import (
     BACKUP_ITEMS_KEY,
@@ -20,6 +19,7 @@ from kvorum.emulator.records import (
     all_items,
     all_tables,
     delete_records,
+    write_items,
 )
 from kvorum.emulator.settings_store import SettingsStore
 from kvorum.errors import KvorumError, UnknownTable
@@ -28,7 +28,6 @@ from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import AccessLevel
 
-WRITES_AT_ONCE: Final = 100
 # The beginnings of the partition keys in the catalog table that belong to no existing table.
 LEFTOVERS: Final = (
     COMMIT_RECORD_PREFIX, deleted_tables.DELETED_TABLES_KEY, BACKUPS_KEY, BACKUP_ITEMS_KEY,
@@ -39,19 +38,22 @@ def delete_data(
     call: ApiCall, address: str, settings: SettingsStore, keep: Collection[str]
 ) -> Steps[None]:
     """Delete everything but the tables in ``keep``. ``address`` is the node's native address."""
-    keeps_tables = False
-    for listed in (yield from all_tables(call)):
-        if listed.name in keep:
-            keeps_tables = True
-            continue
-        stored, record = yield from call.api.catalog.read(call, listed.name, AccessLevel.ADMIN)
-        if record is not None:
-            yield from deleted_tables.delete(call, stored, record)
-            yield from settings.delete(call, record.id)
+    names = [record.name for record in (yield from all_tables(call))]
+    keeps_tables = any(name in keep for name in names)
+    yield from delete_tables(call, settings, [name for name in names if name not in keep])
     leftovers = yield from call.in_thread(lambda: _delete_native_data(address, keeps_tables))
     if leftovers:
         yield from delete_records(call, leftovers)
     settings.forget()
+
+
+def delete_tables(call: ApiCall, settings: SettingsStore, names: list[str]) -> Steps[None]:
+    """Delete those of the tables that exist, even if they are protected."""
+    for name in names:
+        stored, record = yield from call.api.catalog.read(call, name, AccessLevel.ADMIN)
+        if record is not None:
+            yield from deleted_tables.delete(call, stored, record)
+            yield from settings.delete(call, record.id)
 
 
 def _delete_native_data(address: str, keeps_tables: bool) -> list[StorageKey]:
@@ -84,11 +86,5 @@ def delete_items(call: ApiCall, name: str) -> Steps[None]:
     """Delete all items of a table. Raises ``Failure``."""
     table = yield from call.api.catalog.find(call, name, AccessLevel.WRITE)
     keys = [table.schema.only(decode_item(value)) for value in (yield from all_items(call, table))]
-    for first in range(0, len(keys), WRITES_AT_ONCE):
-        deletes = [
-            write_of(table, DeleteItem(table_name=table.name, key=key))
-            for key in keys[first : first + WRITES_AT_ONCE]
-        ]
-        for answer in (yield from call.unthrottled(write_all(call, deletes))):
-            if isinstance(answer, Failure):
-                raise answer
+    deletes = [write_of(table, DeleteItem(table_name=table.name, key=key)) for key in keys]
+    yield from write_items(call, deletes)

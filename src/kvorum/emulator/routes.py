@@ -11,17 +11,21 @@ from kvorum.dynamodb.runtime import ApiRuntime, Steps
 from kvorum.emulator import request_headers
 from kvorum.emulator.backups import Backups
 from kvorum.emulator.behaviors import Behavior, behaviors_without
+from kvorum.emulator.call_hooks import CallHooks
 from kvorum.emulator.explanations import Explainer, Explanations
 from kvorum.emulator.faults import Faults
-from kvorum.emulator.item_calls import STATEMENTS, WRITES
+from kvorum.emulator.item_calls import PAGES, STATEMENTS, WRITES
+from kvorum.emulator.item_order import ItemOrders
 from kvorum.emulator.replica_settings import replica_operations
 from kvorum.emulator.settings_store import SettingsStore
 from kvorum.emulator.strict.mode import StrictCall, StrictMode
 from kvorum.emulator.table_operations import TableOperations
 from kvorum.emulator.table_settings import TableSettings
+from kvorum.emulator.undo_log import UndoLog
 from kvorum.emulator.write_pause import WritePause
 
 WRITE_TRANSACTIONS: Final = ("TransactWriteItems", "ExecuteTransaction")
+PAGED_READS: Final = (*PAGES, "ExecuteStatement")
 CALLER_BYTES_MAX: Final = 1000
 
 
@@ -34,6 +38,9 @@ class Emulator:
         self.faults = Faults()
         self.strict = StrictMode(runtime.node, connections)
         self.settings = SettingsStore()
+        self.orders = ItemOrders(runtime.node)
+        self.undo_log = UndoLog()
+        self._plain_hooks = CallHooks(self.orders, self.undo_log, None)
         self._pause = WritePause()
         table_settings = TableSettings(self.settings)
         # The operations that the emulator adds or replaces.
@@ -47,17 +54,25 @@ class Emulator:
     def wrap(self, name: str, operation: Operation) -> Operation:
         """Return what to run for a call. That is ``operation`` itself while no part is in use."""
         is_in_use = self.faults.rules or self.strict.behaviors or self._pause.is_wanted
-        if is_in_use or name in WRITE_TRANSACTIONS:
+        if is_in_use or self.undo_log.is_recording or name in WRITE_TRANSACTIONS:
             return partial(self._run, name, operation)
-        return operation
+        return partial(self._run_in_order, operation) if name in PAGED_READS else operation
+
+    def _run_in_order(self, operation: Operation, call: ApiCall) -> Steps[bytes]:
+        call.hooks = self._plain_hooks
+        return operation(call)
 
     def _run(self, name: str, operation: Operation, call: ApiCall) -> Steps[bytes]:
         caller = unquote(_header(call, request_headers.CALLER)[:CALLER_BYTES_MAX])
-        explainer = Explainer(self.explanations, caller)
+        program_call = _header(call, request_headers.PROGRAM_CALL)
+        explainer = Explainer(self.explanations, caller, program_call, self.strict.trial)
+        hooks = self._plain_hooks
         if self.strict.behaviors:
             behaviors = self.strict.behaviors & _allowed_behaviors(call)
-            strict = call.hooks = StrictCall(self.strict, behaviors, explainer)
-            operation = partial(strict.run, name=name, operation=operation)
+            strict = StrictCall(self.strict, behaviors, explainer)
+            hooks = CallHooks(self.orders, self.undo_log, strict)
+        call.hooks = hooks
+        operation = partial(hooks.run, name=name, operation=operation)
         if name in WRITES or name in STATEMENTS:
             operation = partial(self._pause.run_write, operation=operation)
         return (yield from self.faults.run(call, name, operation, explainer))

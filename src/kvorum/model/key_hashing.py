@@ -28,6 +28,9 @@ except ImportError:  # Only CPython has the ``_blake2`` module.
     from hashlib import blake2b as blake2b
 
 HASH_KEY_BYTES: Final = 16
+# The hash key of the in-memory node of ``kvorum dynamodb``. With it, positions do not depend on the
+# random table id either, so that a Scan has the same order in every run of a test.
+REPEATABLE_HASH_KEY: Final = b"repeatable order"
 TABLE_ID_BYTES: Final = 8
 POSITION_BYTES: Final = 16
 SECOND_HASH_BYTES: Final = 8
@@ -65,9 +68,8 @@ def locate(hash_key: bytes, table_id: bytes, partition_key: bytes) -> bytes:
     The second hash separates partition keys that have the same position. The table id needs no
     padding, because blake2b pads ``person`` to 16 bytes with zeros.
     """
-    return blake2b(
-        partition_key, digest_size=LOCATION_BYTES, key=hash_key, person=table_id
-    ).digest()
+    person = b"" if hash_key == REPEATABLE_HASH_KEY else table_id
+    return blake2b(partition_key, digest_size=LOCATION_BYTES, key=hash_key, person=person).digest()
 
 
 def begin_hash(hash_key: bytes, table_id: bytes) -> blake2b:
@@ -75,7 +77,8 @@ def begin_hash(hash_key: bytes, table_id: bytes) -> blake2b:
 
     After a partition key is added to the object, its digest equals the result of ``locate``.
     """
-    return blake2b(digest_size=LOCATION_BYTES, key=hash_key, person=table_id)
+    person = b"" if hash_key == REPEATABLE_HASH_KEY else table_id
+    return blake2b(digest_size=LOCATION_BYTES, key=hash_key, person=person)
 
 
 def engine_key(hash_key: bytes, table_id: bytes, partition_key: bytes, sort_key: bytes) -> bytes:

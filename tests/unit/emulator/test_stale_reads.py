@@ -176,5 +176,5 @@ def test_paginated_reads_show_exactly_the_earlier_state_and_then_the_current_one
                 node.put(*key, age=random.randrange(4), email=random.choice("xyz"))
         assert read_all() == before
         before = read_all()
-        assert before == [node.strict("capacity").items(one, **options) for one, options in reads]
+        assert before == [node.strict("scan-order").items(one, **options) for one, options in reads]
         node.strict()

@@ -106,7 +106,7 @@ def test_batches_need_two_retries_and_return_their_items_in_reverse():
         found.append(response["Responses"]["things"])
         reads = response["UnprocessedKeys"]
     assert found == [[{"pk": {"S": name}} for name in names] for names in ("dc", "b", "a")]
-    assert node.explained() == {"batch-order"}
+    assert node.explained() == {"batch-order", "scan-order"}  # The latter is from ``items``.
 
 
 @pytest.mark.parametrize("last", [item("a"), {"pk": {"S": "c"}}, item("c", age="old")])

@@ -24,12 +24,13 @@ from kvorum.emulator.service import EmulatorApi
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.topology import (
-    ENTROPY_BYTES,
+    CLUSTER_ID_BYTES,
     Member,
     Topology,
     encode_topology,
     make_topology,
 )
+from kvorum.model.key_hashing import REPEATABLE_HASH_KEY
 from kvorum.model.quorum import Durability
 from kvorum.overrides import override
 from kvorum.server.disk.datadir import has_data
@@ -208,7 +209,7 @@ def _topology(data: Path | None, port: int, engine: str) -> Topology:
     """Return the node's topology. The data directory has the same layout as for ``kvorum up``."""
     if data is None:
         members = (Member(1, NODE, HOST, port),)
-        entropy = os.urandom(ENTROPY_BYTES)
+        entropy = os.urandom(CLUSTER_ID_BYTES) + REPEATABLE_HASH_KEY
         return make_topology(members, 1, PARTITIONS, entropy, default_durability=Durability.NONE)
     topology = local_topology(data, 1, engine, port, PARTITIONS)
     file = data / TOPOLOGY_FILE

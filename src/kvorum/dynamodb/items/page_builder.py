@@ -87,7 +87,10 @@ class PageBuilder:
 
     def wanted(self, most: int) -> int:
         """Return how many records to read next. The number grows if many have been skipped."""
-        return min(most, self.limit - self._scanned_count + self.skipped) if self.limit else most
+        if not self.limit:
+            return most
+        held = 0 if self._view is None else self._view.held_count
+        return min(most, self.limit - self._scanned_count + self.skipped + held)
 
     def add(self, call: ApiCall, values: list[bytes]) -> Steps[None]:
         """Evaluate stored items until the page is full."""
@@ -165,6 +168,8 @@ class PageBuilder:
 
     def limit_work(self, call: ApiCall, position: bytes) -> None:
         """End the page if it has cost too much. ``position`` is where the read has arrived."""
+        if self._view is not None and self._view.sorted_range is not None:
+            return  # The next page would have to repeat this work.
         if self._last and call.is_in_debt:
             self.is_full = True
         if not SKIPPED_MAX.is_reached_by(self.skipped):

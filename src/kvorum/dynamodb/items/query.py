@@ -186,6 +186,8 @@ def query(call: ApiCall) -> Steps[bytes]:
         report_page(call, table, index, key_range.partition)
     hooks = call.hooks
     view = None if hooks is None else hooks.page_view(request, table, index, (low, high), reverse)
+    if view is not None and view.sorted_range is not None:
+        low, high = view.sorted_range
     page = PageBuilder(request, table, index, filter_condition, projection, keys, view)
     entries = (
         None
@@ -278,6 +280,8 @@ def scan(call: ApiCall) -> Steps[bytes]:
         report_page(call, table, index, [])
     hooks = call.hooks
     view = None if hooks is None else hooks.page_view(request, table, index, (low, high), False)
+    if view is not None and view.sorted_range is not None:
+        low, high = view.sorted_range
     page = PageBuilder(request, table, index, filter_condition, projection, view=view)
     yield from _read_ring(call, page, low, high)
     return (yield from page.response(call))

@@ -38,8 +38,8 @@ class Batches:
         # A read loses its first keys, so that the items of all retries together are out of order.
         # A write loses its last items. boto3's batch writer sends unprocessed items first in its
         # next request, so the first ones would be left out again and again.
-        is_reordered = not items.is_write and Behavior.BATCH_ORDER in behaviors
-        withheld = parts[:count] if is_reordered else parts[-count:]
+        is_reordered = Behavior.BATCH_ORDER in behaviors and explainer.allows(Behavior.BATCH_ORDER)
+        withheld = parts[:count] if is_reordered and not items.is_write else parts[-count:]
         member = "UnprocessedItems" if items.is_write else "UnprocessedKeys"
         explainer.add(
             Behavior.UNPROCESSED_ITEMS,
@@ -53,11 +53,11 @@ class Batches:
 def reverse_batch(response: Document, is_partial: bool, explainer: Explainer) -> None:
     """Reverse the items in the response to a BatchGetItem."""
     for name, found in response["Responses"].items():
-        found.reverse()
-        if len(found) > 1 or (found and is_partial):
-            explainer.add(
-                Behavior.BATCH_ORDER,
-                f"BatchGetItem on {table_named(name)} did not return the items in the order of "
-                "the request",
-                "match them by their keys",
-            )
+        has_order = len(found) > 1 or (found and is_partial)
+        if has_order and explainer.misbehave(
+            Behavior.BATCH_ORDER,
+            f"BatchGetItem on {table_named(name)} did not return the items in the order of the "
+            "request",
+            "match them by their keys",
+        ):
+            found.reverse()

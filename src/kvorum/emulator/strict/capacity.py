@@ -20,8 +20,8 @@ from kvorum.emulator import unprocessed
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import BATCHES, TRANSACTIONS, Document, ItemCall, Part
+from kvorum.emulator.strict.clock import Clock
 from kvorum.model.token_bucket import TokenBucket
-from kvorum.protocol.environment import Environment
 
 BURST_SECONDS: Final = 300  # AWS keeps unused capacity for this long.
 TOKENS_PER_UNIT: Final = 1_000_000  # A call is admitted if any fraction of a unit is left.
@@ -38,8 +38,8 @@ def is_provisioned(items: ItemCall) -> bool:
 class Capacity:
     """The unused capacity of all tables and global indexes."""
 
-    def __init__(self, env: Environment) -> None:
-        self._env = env
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         # By the id of the table, the name of the index if any, and whether it counts writes.
         self._buckets = defaultdict[tuple[str, str, bool], TokenBucket](TokenBucket)
 
@@ -68,13 +68,16 @@ class Capacity:
             return []
         failures = [refusal[0] if refusal else None for refusal in refusals]
         first, problem = next(filter(None, refusals))
+        if self._clock.is_stopped:
+            self.clear()  # No capacity would ever return otherwise.
         if items.name in BATCHES and not all(failures):
             left = [part for part, failure in zip(items.parts, failures, strict=True) if failure]
             follow_ups = [unprocessed.follow_up(items, part) for part in left]
-            explainer.add(Behavior.CAPACITY, problem, FIX, follow_ups)
-            return left
+            return left if explainer.misbehave(Behavior.CAPACITY, problem, FIX, follow_ups) else []
         # The SDK's retry withdraws the explanation, and gets its own if it is throttled too.
-        explainer.add(Behavior.CAPACITY, problem, FIX, [invocation] if invocation else [])
+        retries = [invocation] if invocation else []
+        if not explainer.misbehave(Behavior.CAPACITY, problem, FIX, retries):
+            return []
         if items.name in TRANSACTIONS:
             raise cancelled([one.summary() if one else {"Code": "None"} for one in failures])
         raise batch_throttled(first) if items.name in BATCHES else first
@@ -108,7 +111,7 @@ class Capacity:
         rate = units * TOKENS_PER_UNIT
         if self._buckets[key].burst != rate * BURST_SECONDS:
             del self._buckets[key]
-        tokens = self._buckets[key].available(self._env.now, rate, rate * BURST_SECONDS)
+        tokens = self._buckets[key].available(self._clock.now, rate, rate * BURST_SECONDS)
         return tokens / TOKENS_PER_UNIT
 
     def charge(self, items: ItemCall, response: Document, wanted: str | None) -> None:

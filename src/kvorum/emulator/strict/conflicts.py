@@ -49,9 +49,8 @@ class Conflicts:
         self, call: ApiCall, items: ItemCall, operation: Operation, explainer: Explainer
     ) -> Steps[bytes]:
         """Run an operation. Raises ``Failure`` if it conflicts with a running transaction."""
-        if items.name in (*SINGLE_WRITES, *TRANSACTIONS):
-            self._check(items, explainer)
-        if items.name != "TransactWriteItems":
+        overlaps = items.name in (*SINGLE_WRITES, *TRANSACTIONS) and self._check(items, explainer)
+        if overlaps or items.name != "TransactWriteItems":
             return (yield from operation(call))
         transaction = _Transaction(items.request.client_request_token)
         keys = [(part.table.id, part.key) for part in items.parts]
@@ -77,21 +76,23 @@ class Conflicts:
                 return
         budget.take(min(call.env.now - began, HOLD_US))
 
-    def _check(self, items: ItemCall, explainer: Explainer) -> None:
+    def _check(self, items: ItemCall, explainer: Explainer) -> bool:
+        """Raise ``Failure`` for a conflict, or return whether a trial has prevented one."""
         holders = [self._holders.get((part.table.id, part.key)) for part in items.parts]
         if not any(holders):
-            return
+            return False
         token = getattr(items.request, "client_request_token", None)
         for holder in filter(None, holders):
-            if token is not None and holder.token == token:
+            if token is not None and holder.token == token and explainer.allows(Behavior.CONFLICTS):
                 text = "The transaction with the given request token is already in progress"
                 raise Failure("TransactionInProgressException", text)
             holder.has_conflicted = True
-        explainer.add(
+        if not explainer.misbehave(
             Behavior.CONFLICTS,
             f"{items.subject} overlapped with a transaction on the same item",
             "SDKs do not retry a TransactionConflict, so retry the call yourself, with backoff",
-        )
+        ):
+            return True
         conflict = Failure(CONFLICT, ONGOING)
         if items.name in SINGLE_WRITES:
             raise conflict

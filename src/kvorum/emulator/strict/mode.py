@@ -1,18 +1,17 @@
 """Passes calls through the behaviors of strict mode that are switched on."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.hooks import Hooks, PageView
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.runtime import Steps
-from kvorum.dynamodb.schema.request_types import Page, UpdateTable
+from kvorum.dynamodb.schema.request_types import UpdateTable
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.emulator import unprocessed
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
@@ -26,21 +25,31 @@ from kvorum.emulator.item_calls import (
     current_items,
     read_call,
 )
+from kvorum.emulator.item_order import Order, PageOrder, PageRead
 from kvorum.emulator.records import without_client
 from kvorum.emulator.selection import tables_in
 from kvorum.emulator.strict import stream_pages
 from kvorum.emulator.strict.batches import Batches, reverse_batch
 from kvorum.emulator.strict.capacity import Capacity, is_provisioned
+from kvorum.emulator.strict.clock import Clock
 from kvorum.emulator.strict.conflicts import Conflicts
 from kvorum.emulator.strict.late_expiry import delete_expired, explain_expired, set_late_expiry
 from kvorum.emulator.strict.new_tables import NewTables
 from kvorum.emulator.strict.pages import Pages, StrictPage
 from kvorum.emulator.strict.stale_gets import show_old_images
 from kvorum.emulator.strict.stale_reads import StaleReads
-from kvorum.overrides import override
+from kvorum.emulator.trial import Trial
 from kvorum.protocol.node import Node
 
 STALE: Final = frozenset((Behavior.STALE_READS, Behavior.STALE_INDEXES))
+# A trial that does not allow one of these behaviors at a line switches it off for the line's calls.
+# The other behaviors ask at each opportunity, so that the trial can report what it has prevented.
+SWITCHED_BY_TRIALS: Final = (
+    Behavior.SHORT_PAGES,
+    Behavior.UNPROCESSED_ITEMS,
+    Behavior.EMPTY_STREAM_PAGES,
+    Behavior.LATE_EXPIRY,
+)
 FAILED_CONDITION: Final = "ConditionalCheckFailedException"
 
 
@@ -49,16 +58,21 @@ class StrictMode:
 
     def __init__(self, node: Node, connections: Callable[[], int]) -> None:
         self.behaviors = frozenset[Behavior]()
-        self.new_tables = NewTables(node.env)
-        self.stale = StaleReads(node)
+        self.trial: Trial | None = None
+        self._clock = Clock(node.env)
+        self.new_tables = NewTables(self._clock)
+        self.stale = StaleReads(node, self._clock)
         self.pages = Pages(node.env, self.stale)
         self.batches = Batches()
         self.conflicts = Conflicts(connections)
-        self.capacity = Capacity(node.env)
+        self.capacity = Capacity(self._clock)
 
-    def configure(self, call: ApiCall, behaviors: frozenset[Behavior]) -> Steps[None]:
-        """Switch these behaviors on, and all others off."""
-        self.behaviors = behaviors
+    def configure(
+        self, call: ApiCall, behaviors: frozenset[Behavior], trial: Trial | None = None
+    ) -> Steps[None]:
+        """Switch these behaviors on, as far as a ``trial`` allows them, and all others off."""
+        self.behaviors, self.trial = behaviors, trial
+        self._clock.is_stopped = trial is not None
         self.settle()
         yield from set_late_expiry(call, Behavior.LATE_EXPIRY in behaviors)
 
@@ -72,7 +86,7 @@ class StrictMode:
         self.capacity.clear()
 
 
-class StrictCall(Hooks):
+class StrictCall:
     """One call in strict mode.
 
     Its request may have switched off some or all ``behaviors``. Such a call still passes through
@@ -83,7 +97,8 @@ class StrictCall(Hooks):
         self, mode: StrictMode, behaviors: frozenset[Behavior], explainer: Explainer
     ) -> None:
         self._mode = mode
-        self._behaviors = behaviors
+        prevented = {one for one in SWITCHED_BY_TRIALS if not explainer.allows(one)}
+        self._behaviors = behaviors - prevented
         self._explainer = explainer
 
     def run(self, call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:
@@ -99,28 +114,30 @@ class StrictCall(Hooks):
             return (yield from self._run_on_table(call, name, operation))
         return (yield from operation(call))
 
-    @override
-    def run_statement(self, call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:
-        return self.run(call, name, operation)
+    def page_view(self, read: PageRead, order: PageOrder | None) -> StrictPage:
+        return StrictPage(self._mode.pages, self._behaviors, self._explainer, read, order)
 
-    @override
-    def page_view(
-        self,
-        request: Page,
-        table: DynamoTable,
-        index: SecondaryIndex | None,
-        bounds: tuple[bytes, bytes],
-        reverse: bool,
-    ) -> PageView:
-        pages, source = self._mode.pages, (table, index)
-        return StrictPage(pages, self._behaviors, self._explainer, request, source, bounds, reverse)
+    @property
+    def item_order(self) -> Order:
+        behavior = Behavior.SCAN_ORDER
+        is_reversed = behavior in self._behaviors and self._explainer.allows(behavior)
+        return Order.REVERSED if is_reversed else Order.BY_KEY
+
+    def order_observer(self, read: PageRead) -> Callable[[], None] | None:
+        """Return the function that explains ``item_order``, unless an earlier page has done so."""
+        if Behavior.SCAN_ORDER not in self._behaviors or read.request.exclusive_start_key:
+            return None
+        items = "its items" if read.is_scan else "the items that have the same index key"
+        problem = f"{read.subject} did not return {items} in the order of their primary keys"
+        fix = "sort the items, or ignore their order in the test"
+        return partial(self._explainer.add, Behavior.SCAN_ORDER, problem, fix)
 
     def _run_on_table(self, call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:
         body, new_tables = call.body, self._mode.new_tables
         table = next(iter(tables_in(body)), "")
         is_strict = Behavior.NEW_TABLES in self._behaviors
         if is_strict:
-            new_tables.check_table_call(name, table)
+            new_tables.check_table_call(name, table, self._explainer)
         response = yield from operation(call)
         if name in ("DescribeTable", "DeleteTable"):
             new_tables.activate(table)
@@ -134,7 +151,7 @@ class StrictCall(Hooks):
 
     def _run_on_items(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
         if Behavior.NEW_TABLES in self._behaviors:
-            self._mode.new_tables.check_item_call(items)
+            self._mode.new_tables.check_item_call(items, self._explainer)
         # A fully exempt call is a test's own. It must not resend items or delete expired ones on
         # behalf of the program.
         if self._behaviors:
@@ -197,5 +214,6 @@ class StrictCall(Hooks):
         if leaves_images:
             after = yield from current_items(call, items.parts)
             for part, old, new in zip(items.parts, before, after, strict=True):
-                self._mode.stale.on_write(part, old, new, self._behaviors)
+                writer = self._explainer.program_call
+                self._mode.stale.on_write(part, old, new, self._behaviors, writer)
         return body

@@ -10,7 +10,7 @@ from kvorum.dynamodb.store.catalog import not_found
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import ItemCall
-from kvorum.protocol.environment import Environment
+from kvorum.emulator.strict.clock import Clock
 
 CREATING_US: Final = 1_000_000
 # The errors of the operations on tables that need an active table.
@@ -31,13 +31,13 @@ class _Creation(NamedTuple):
 class NewTables:
     """The tables and global indexes that are not active yet."""
 
-    def __init__(self, env: Environment) -> None:
-        self._env = env
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         # By table name and index name. A table has no index name.
         self._creations: dict[tuple[str, str], _Creation] = {}
 
     def add(self, explainer: Explainer, table: str, index: str = "") -> None:
-        now = self._env.now
+        now = self._clock.now
         self._creations = {key: one for key, one in self._creations.items() if one.active_at > now}
         self._creations[table, index] = _Creation(now + CREATING_US, explainer)
 
@@ -48,32 +48,33 @@ class NewTables:
     def clear(self) -> None:
         self._creations.clear()
 
-    def check_table_call(self, operation: str, table: str) -> None:
+    def check_table_call(self, operation: str, table: str, user: Explainer) -> None:
         """Raise ``Failure`` if an operation on a table has to wait until the table is active."""
-        if operation in ERRORS and self._is_creating(table):
-            self._explain(f"{operation} on {table}", table)
+        if operation in ERRORS and self._refuses(user, f"{operation} on {table}", table):
             if ERRORS[operation] == RESOURCE_NOT_FOUND:
                 raise not_found(table)
             text = "Attempt to change a resource which is still in use: Table is being created"
             raise Failure(ERRORS[operation], f"{text}: {table}")
 
-    def check_item_call(self, items: ItemCall) -> None:
+    def check_item_call(self, items: ItemCall, user: Explainer) -> None:
         """Raise ``Failure`` if a call uses a table or index that is not active."""
         for part in items.parts:
             table, index = part.table.name, items.index_name
-            if self._is_creating(table):
-                self._explain(f"{items.name} on {table}", table)
+            if self._refuses(user, f"{items.name} on {table}", table):
                 raise not_found()
-            if index and self._is_creating(table, index):
-                self._explain(items.subject, table, index)
+            if index and self._refuses(user, items.subject, table, index):
                 raise invalid(f"Cannot read from backfilling global secondary index: {index}")
 
-    def _is_creating(self, table: str, index: str = "") -> bool:
+    def _refuses(self, user: Explainer, subject: str, table: str, index: str = "") -> bool:
+        """Return whether a call must fail, and blame the line that should have waited."""
         creation = self._creations.get((table, index))
-        return creation is not None and self._env.now < creation.active_at
-
-    def _explain(self, subject: str, table: str, index: str = "") -> None:
-        """Blame the line that has created the table or index, because that line should wait."""
+        if creation is None or self._clock.now >= creation.active_at:
+            return False
         what = f"index {index}" if index else "table"
         problem = f"{subject} failed, because the {what} was still being created"
-        self._creations[table, index].explainer.add(Behavior.NEW_TABLES, problem, ADVICE)
+        creator = creation.explainer
+        is_between_calls = user.is_other_call(creator.program_call)
+        is_refused = creator.misbehave(Behavior.NEW_TABLES, problem, ADVICE, (), is_between_calls)
+        if is_refused and self._clock.is_stopped:
+            del self._creations[table, index]  # A program that retries would otherwise never end.
+        return is_refused

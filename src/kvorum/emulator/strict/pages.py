@@ -5,15 +5,18 @@ from typing import Final
 
 from kvorum.dynamodb.hooks import PageView
 from kvorum.dynamodb.items.pagination import position_in
-from kvorum.dynamodb.leader_functions import json_of
 from kvorum.dynamodb.schema.attribute_values import Item
-from kvorum.dynamodb.schema.item_json import attributes_in
-from kvorum.dynamodb.schema.request_types import Page
-from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
+from kvorum.emulator.item_order import PageOrder, PageRead
 from kvorum.emulator.strict.late_expiry import explain_expired
-from kvorum.emulator.strict.stale_reads import OldImages, StaleReads, stale_behavior
+from kvorum.emulator.strict.stale_reads import (
+    OldImages,
+    StaleReads,
+    explain_stale,
+    is_shown,
+    stale_behavior,
+)
 from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 
@@ -36,110 +39,111 @@ class Pages:
 
 
 class StrictPage(PageView):
-    """One page in strict mode."""
+    """One page in strict mode. It receives and returns the items in their stored order."""
 
     def __init__(
         self,
         pages: Pages,
         behaviors: frozenset[Behavior],
         explainer: Explainer,
-        request: Page,
-        source: tuple[DynamoTable, SecondaryIndex | None],
-        bounds: tuple[bytes, bytes],
-        reverse: bool,
+        read: PageRead,
+        order: PageOrder | None,
     ) -> None:
-        table, index = source
+        """``order`` is the one into which the items will be sorted afterwards, if any."""
+        request, table, index, reverse = read.request, read.table, read.index, read.reverse
+        low, high = read.bounds
         self._pages = pages
         self._explainer = explainer
-        self._reverse = reverse
-        self._table, self._index = source
-        self._storage = (index or table).id
-        self._name = table.name if index is None else f"the index {index.name} of {table.name}"
-        self._subject = f"{type(request).__name__} on {self._name}"
+        self._read = read
+        self._order = order
         self._may_see_expired = Behavior.LATE_EXPIRY in behaviors and bool(table.record.expiry)
         self._is_first = request.exclusive_start_key is None
-        may_be_short = self._is_first or self._storage not in pages.cut_twice
+        may_be_short = self._is_first or read.storage not in pages.cut_twice
         if Behavior.SHORT_PAGES in behaviors and may_be_short:
             self.items_max = PAGE_ITEMS
         self._is_before: Callable[[bytes, bytes], bool] = bytes.__gt__ if reverse else bytes.__lt__
         may_be_stale = stale_behavior(index) in behaviors and not request.consistent_read
         self._all_images = pages.stale.images(table, index) if may_be_stale else {}
-        low, high = bounds
         if behaviors:
             explainer.on_follow_up((reverse, high if reverse else low))
+        low, high = order.bounds if order else read.bounds
         # A copy, because other calls change the table's images while this page is being read.
         self._images: OldImages = {
             position: image
             for position, image in self._all_images.items()
             if low <= position < high
         }
-        # The positions of the images, from the last to be read to the first.
-        self._positions = sorted(self._images, reverse=not reverse)
-        self._unread: list[bytes] = []
+        self._shown = {
+            position: image.json
+            for position, image in self._images.items()
+            if is_shown(image, index, explainer)
+        }
+        self._current_keys: dict[bytes, Item] = {}  # Of the items at the positions of the images.
+        self._unread: list[bytes] = []  # The positions of shown images. The next one is last.
 
     @override
     def restart(self) -> None:
-        self._unread = self._positions.copy()
+        self._unread = sorted(self._shown, reverse=not self._read.reverse)
 
     @override
     def replace(self, values: list[bytes]) -> list[bytes]:
+        read = self._read
         if self._may_see_expired:
-            explain_expired(self._explainer, self._subject, self._table, values, self._wall)
+            explain_expired(self._explainer, read.subject, read.table, values, self._pages.env.wall)
         if not self._images:
             return values
-        names = self._table.schema.names + (self._index.schema.names if self._index else [])
         shown: list[bytes | None] = []
         for value in values:
-            position = self._position_of(attributes_in(json_of(value), names))
+            keys = read.keys_in(value)
+            position = self._position_of(keys)
+            if position in self._images:
+                self._current_keys[position] = keys
             while self._unread and not self._is_before(position, self._unread[-1]):
-                shown.append(self._images[self._unread.pop()])
-            if position not in self._images:
+                shown.append(self._shown[self._unread.pop()])
+            if position not in self._shown:
                 shown.append(value)
         return list(filter(None, shown))
 
     @override
     def remaining(self) -> list[bytes]:
-        return list(filter(None, [self._images[position] for position in reversed(self._unread)]))
+        return list(filter(None, [self._shown[position] for position in reversed(self._unread)]))
 
     @override
     def on_end(self, last_key: Item | None, is_cut_short: bool) -> None:
-        covered = self._positions
+        read, end = self._read, b""
         if last_key is not None:
-            end = position_in(self._table, last_key) or self._position_of(last_key)
-            covered = [position for position in covered if not self._is_before(end, position)]
+            end = position_in(read.table, last_key) or self._position_of(last_key)
             if is_cut_short:
                 self._on_cut_short(end)
+        covered = [position for position in self._images if self._covers(position, last_key, end)]
         for position in covered:
-            self._all_images.pop(position, None)
-        if covered:
-            explain_stale(self._explainer, self._subject, self._index)
+            if position in self._shown:
+                self._all_images.pop(position, None)
+        explain_stale(
+            map(self._images.__getitem__, covered), read.index, self._explainer, read.subject
+        )
+
+    def _covers(self, position: bytes, last_key: Item | None, end: bytes) -> bool:
+        """Return whether an image belongs to this page. ``end`` is the position of ``last_key``."""
+        if self._order is None:
+            return last_key is None or not self._is_before(end, position)
+        json = self._images[position].json
+        keys = self._read.keys_in(json) if json else self._current_keys.get(position)
+        return keys is not None and self._order.covers(keys, last_key)
 
     def _on_cut_short(self, end: bytes) -> None:
         if not self._is_first:
-            self._pages.cut_twice.add(self._storage)
+            self._pages.cut_twice.add(self._read.storage)
         # The next page is recognized by where it starts, so a program may also continue with a key
         # condition instead of ExclusiveStartKey.
-        next_page = self._reverse, end if self._reverse else end + b"\0"
+        next_page = self._read.reverse, end if self._read.reverse else end + b"\0"
         self._explainer.add(
             Behavior.SHORT_PAGES,
-            f"{self._subject} returned only part of its result, as if the items were large",
+            f"{self._read.subject} returned only part of its result, as if the items were large",
             "continue until a page has no LastEvaluatedKey (in PartiQL, no NextToken), even after "
             "an empty page",
             [next_page],
         )
 
-    @property
-    def _wall(self) -> int:
-        return self._pages.env.wall
-
     def _position_of(self, item: Item) -> bytes:
-        return self._pages.stale.position(self._table, self._index, item)
-
-
-def explain_stale(explainer: Explainer, subject: str, index: SecondaryIndex | None) -> None:
-    """Explain that a read has returned an old image."""
-    behavior = stale_behavior(index)
-    advice = "pass ConsistentRead=True"
-    if behavior is Behavior.STALE_INDEXES:
-        advice = "global indexes are eventually consistent, so repeat the read, or read the table"
-    explainer.add(behavior, f"{subject} returned the state before the last write", advice)
+        return self._pages.stale.position(self._read.table, self._read.index, item)

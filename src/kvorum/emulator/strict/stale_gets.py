@@ -7,8 +7,7 @@ from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import Document, ItemCall, Part, current_items, storage_key
-from kvorum.emulator.strict.pages import explain_stale
-from kvorum.emulator.strict.stale_reads import StaleReads
+from kvorum.emulator.strict.stale_reads import StaleReads, explain_stale, is_shown
 
 
 def show_old_images(
@@ -23,10 +22,15 @@ def show_old_images(
         skipped = {storage_key(table, key) for key in unprocessed}
         read = {engine_key(table.id, *part.key): part for part in parts if part.key not in skipped}
         images = {} if parts[0].member.consistent_read else stale.images(table, None)
-        old = {position: images.pop(position) for position in read if position in images}
+        covered = {position: images[position] for position in read if position in images}
+        explain_stale(covered.values(), None, explainer, f"{gets.name} on {table.name}")
+        old = {
+            position: images.pop(position).json
+            for position, image in covered.items()
+            if is_shown(image, None, explainer)
+        }
         if not old:
             continue
-        explain_stale(explainer, f"{gets.name} on {table.name}", None)
         # The items in the response may lack their keys, so all are replaced.
         current = yield from current_items(call, [*read.values()])
         shown = [old.get(position, json) for position, json in zip(read, current, strict=True)]

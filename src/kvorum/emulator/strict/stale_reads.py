@@ -7,6 +7,7 @@ succeeds at its second attempt.
 """
 
 from collections import OrderedDict
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from kvorum.dynamodb.leader_functions import decode_item
@@ -14,7 +15,9 @@ from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
 from kvorum.emulator.behaviors import Behavior
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import Part
+from kvorum.emulator.strict.clock import Clock
 from kvorum.protocol.node import Node
 
 # A write becomes visible after this long. AWS usually needs less than a second, and the margin
@@ -26,7 +29,15 @@ SETTLE_US: Final = 2_000_000
 CHANGES_MAX: Final = 10_000
 BYTES_MAX: Final = 64 << 20
 
-OldImages = dict[bytes, bytes | None]  # The JSON of items, by the engine key of their position.
+
+class OldImage(NamedTuple):
+    """The content of a position before its last write."""
+
+    json: bytes | None
+    writer: str  # The call of the program that made the write, if its request has named it.
+
+
+OldImages = dict[bytes, OldImage]  # By the engine key of their position.
 
 
 class _Change(NamedTuple):
@@ -47,7 +58,7 @@ class _Lag:
 
     def add(self, key: StorageKey, images: OldImages, now: int) -> None:
         self.show(key)
-        size = sum(len(image or b"") for image in images.values())
+        size = sum(len(image.json or b"") for image in images.values())
         self.images |= images
         self._changes[key] = _Change(now, [*images], size)
         self._size += size
@@ -74,11 +85,31 @@ def stale_behavior(index: SecondaryIndex | None) -> Behavior:
     return Behavior.STALE_INDEXES if is_global else Behavior.STALE_READS
 
 
+def is_shown(image: OldImage, index: SecondaryIndex | None, reader: Explainer) -> bool:
+    """Return whether the running trial, if any, lets a read return an old image."""
+    return reader.allows(stale_behavior(index), reader.is_other_call(image.writer))
+
+
+def explain_stale(
+    images: Iterable[OldImage], index: SecondaryIndex | None, reader: Explainer, subject: str
+) -> None:
+    """Explain that a read has covered these old images."""
+    behavior = stale_behavior(index)
+    problem = f"{subject} returned the state before the last write"
+    advice = "pass ConsistentRead=True"
+    if behavior is Behavior.STALE_INDEXES:
+        advice = "global indexes are eventually consistent, so repeat the read, or read the table"
+    kinds = {bool(reader.trial) and reader.is_other_call(image.writer) for image in images}
+    for is_between_calls in sorted(kinds):
+        reader.misbehave(behavior, problem, advice, (), is_between_calls)
+
+
 class StaleReads:
     """The old images of all tables and indexes."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, clock: Clock) -> None:
         self._node = node
+        self._clock = clock
         self._lags: dict[bytes, _Lag] = {}  # By the id of the storage table.
 
     def clear(self) -> None:
@@ -98,7 +129,12 @@ class StaleReads:
         return b"" if entry is None else engine_key((index or table).id, *entry)
 
     def on_write(
-        self, part: Part, old: bytes | None, new: bytes | None, behaviors: frozenset[Behavior]
+        self,
+        part: Part,
+        old: bytes | None,
+        new: bytes | None,
+        behaviors: frozenset[Behavior],
+        writer: str,
     ) -> None:
         """Record that an item has changed from the JSON ``old`` to ``new``."""
         self._settle()
@@ -107,10 +143,10 @@ class StaleReads:
             before, after = (self._entry(table, index, item) for item in items)
             if before == after or stale_behavior(index) not in behaviors:
                 continue
-            images: OldImages = {after[0]: None, before[0]: old}
+            images = {after[0]: OldImage(None, writer), before[0]: OldImage(old, writer)}
             images.pop(b"", None)
             lag = self._lags.setdefault((index or table).id, _Lag())
-            lag.add(part.key, images, self._node.env.now)
+            lag.add(part.key, images, self._clock.now)
 
     def show(self, part: Part, behaviors: frozenset[Behavior]) -> None:
         """Make an item current in the table and indexes whose behavior is not in ``behaviors``."""
@@ -130,5 +166,5 @@ class StaleReads:
 
     def _settle(self) -> None:
         for lag in self._lags.values():
-            lag.catch_up(self._node.env.now - SETTLE_US)
+            lag.catch_up(self._clock.now - SETTLE_US)
         self._lags = {storage: lag for storage, lag in self._lags.items() if lag.images}
