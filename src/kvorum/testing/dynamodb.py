@@ -1,7 +1,7 @@
 """One in-memory node with the DynamoDB API, behind the pytest fixture ``kvorum_dynamodb``."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
@@ -12,6 +12,7 @@ import msgspec
 from kvorum.build_info import started_by
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess
 from kvorum.client.net.addresses import Address
+from kvorum.emulator.trial import Result, Selection
 from kvorum.errors import CommandFailed
 from kvorum.model.cluster.topology import Member
 from kvorum.overrides import override
@@ -149,9 +150,29 @@ class DynamoDB:
         """Delete all items of these tables, or of all tables if none is named."""
         self._control("POST", "empty", tables=tables or None)
 
-    def reset(self) -> None:
-        """Delete all that a test has stored or configured, except for the ``kept_tables``."""
-        self._control("POST", "reset", keep=self.kept_tables)
+    def delete_tables(self, *tables: str) -> None:
+        """Delete those of the tables that exist, even if they are protected."""
+        self._control("DELETE", "tables", tables=tables)
+
+    def reset(self, keep: Collection[str] = ()) -> None:
+        """Delete all that a test has stored or configured, but ``keep`` and the ``kept_tables``."""
+        self._control("POST", "reset", keep=self.kept_tables.union(keep))
+
+    def start_trial(self, selection: Selection, without: Sequence[str]) -> None:
+        """Switch strict mode on for selected lines, as ``--kvorum-check`` does."""
+        self._control("PUT", "trial", selection=selection, without=without)
+
+    def end_trial(self) -> Result:
+        """Switch strict mode off, and return what it has done since ``start_trial``."""
+        return msgspec.convert(self._control("DELETE", "trial"), Result)
+
+    def checkpoint(self) -> None:
+        """Remember the items of the existing tables for ``roll_back``, until the next reset."""
+        self._control("POST", "checkpoint")
+
+    def roll_back(self) -> None:
+        """Undo the DynamoDB writes to the tables that existed at the ``checkpoint``."""
+        self._control("POST", "rollback")
 
     def _control(self, method: str, route: str, **request: object) -> dict[str, Any]:
         address = self._node.dynamodb

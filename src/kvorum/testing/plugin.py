@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from kvorum.testing import dynamodb_plugin, strict_plugin
+from kvorum.testing import check_plugin, dynamodb_plugin, strict_plugin
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
@@ -21,6 +21,7 @@ LINES_SHOWN: Final = 40  # The number of most recent steps that the report of a 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.register(dynamodb_plugin)
     pluginmanager.register(strict_plugin)
+    pluginmanager.register(check_plugin)
     parser.getgroup("kvorum").addoption(
         "--kvorum-seed",
         type=int,

@@ -6,11 +6,19 @@ It imports the package ``strict`` only when a test uses strict mode or a fault r
 import warnings
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pytest
 
-from kvorum.testing.dynamodb_plugin import NODE, USES_NODE
+from kvorum.testing.dynamodb_plugin import (
+    LIBRARIES,
+    NODE,
+    NODE_FIXTURE,
+    TEST_FIXTURE,
+    USES_NODE,
+    WILL_REPEAT,
+    is_checked,
+)
 
 if TYPE_CHECKING:
     from kvorum.testing.dynamodb import DynamoDB
@@ -20,12 +28,11 @@ if TYPE_CHECKING:
 
 LABELS: Final = pytest.StashKey["RequestLabels"]()
 ACCEPT: Final = "kvorum_strict_accept"
-LIBRARIES: Final = "kvorum_strict_libraries"
 # The methods through which unittest calls setUp, tearDown and cleanups, and their async forms.
 UNITTEST_FIXTURES: Final = ("_callSetUp", "_callTearDown", "_callCleanup")
 NOTHING_CHECKED: Final = (
     "Strict mode checked no test. It applies only to tests that use the fixture kvorum_dynamodb, "
-    "so request that fixture in place of moto or DynamoDB Local."
+    "so request that fixture in place of moto or DynamoDB Local, or add --kvorum-dynamodb."
 )
 
 
@@ -50,17 +57,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="switch off a behavior of the DynamoDB node's strict mode, such as short-pages",
     )
     group.addoption(
-        "--kvorum-findings", metavar="FILE", help="write the findings of strict mode as JSON"
+        "--kvorum-findings",
+        metavar="FILE",
+        help="write the findings of --kvorum-check or of strict mode as JSON",
     )
     parser.addini(
         ACCEPT,
         "accepted findings of strict mode, each as PATH[:LINE or FUNCTION] BEHAVIOR...",
         type="linelist",
-    )
-    parser.addini(
-        LIBRARIES,
-        "packages or modules whose DynamoDB calls count as those of their callers",
-        type="args",
     )
 
 
@@ -84,7 +88,29 @@ def pytest_configure(config: pytest.Config) -> None:
             raise pytest.UsageError(f"--kvorum-without: {error}") from None
     if config.getini(ACCEPT):
         _accepted(config)
-    config.pluginmanager.register(_Summary(config))
+    if not is_checked(config.option):
+        config.pluginmanager.register(_Summary(config))
+
+
+class Marking(NamedTuple):
+    """The arguments of the marker ``kvorum_strict``."""
+
+    enabled: bool = True
+    without: str | list[str] = ""
+    program: bool = False
+
+    @property
+    def omitted(self) -> list[str]:
+        return [self.without] if isinstance(self.without, str) else [*self.without]
+
+    @property
+    def is_for_program(self) -> bool:
+        return self.enabled and self.program
+
+
+def marking_of(item: pytest.Item) -> Marking | None:
+    marker = item.get_closest_marker("kvorum_strict")
+    return None if marker is None else Marking(*marker.args, **marker.kwargs)
 
 
 def _accepted(config: pytest.Config) -> "AcceptedFindings":
@@ -96,7 +122,7 @@ def _accepted(config: pytest.Config) -> "AcceptedFindings":
         raise pytest.UsageError(f"{ACCEPT}: {error}") from None
 
 
-def _start_labels(config: pytest.Config) -> "RequestLabels":
+def start_labels(config: pytest.Config) -> "RequestLabels":
     """Label the requests until the end of the test."""
     if LABELS not in config.stash:
         from kvorum.testing.strict.call_sites import CallSites
@@ -126,24 +152,23 @@ def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
     """Let explanations name their line, also if a test calls ``strict`` or ``fault`` itself."""
     yield
     config = request.config
-    if request.fixturename == "_kvorum_dynamodb_node" and NODE in config.stash:
-        config.stash[NODE].on_misbehavior = partial(_start_labels, config)
-    elif request.fixturename == "kvorum_dynamodb":
+    if request.fixturename == NODE_FIXTURE and NODE in config.stash:
+        config.stash[NODE].on_misbehavior = partial(start_labels, config)
+    elif request.fixturename == TEST_FIXTURE:
         request.addfinalizer(partial(_stop_labels, config))
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     """Apply strict mode to the test itself, but not to its fixtures, whose data counts as old."""
-    config, marker = item.config, item.get_closest_marker("kvorum_strict")
-    program = config.getoption("--kvorum-strict-program")
-    if USES_NODE not in item.stash or not (
-        marker or program or config.getoption("--kvorum-strict")
-    ):
+    config, program = item.config, item.config.getoption("--kvorum-strict-program")
+    # A test that may be repeated is left to ``--kvorum-check``.
+    is_ours = USES_NODE in item.stash and WILL_REPEAT not in item.stash
+    marking = marking_of(item) if is_ours else None
+    if not is_ours or not (marking or program or config.getoption("--kvorum-strict")):
         yield
         return
-    arguments, options = (marker.args, marker.kwargs) if marker else ((), {"program": program})
-    switch_on = partial(_switch_on, item, *arguments, **options)
+    switch_on = partial(_switch_on, item, marking or Marking(program=program))
     switch_on()
     node, case = config.stash[NODE], getattr(item, "instance", None)
     with pytest.MonkeyPatch.context() as patch:
@@ -154,15 +179,13 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     node.strict(False)
 
 
-def _switch_on(
-    item: pytest.Item, /, enabled: bool = True, without: str | list[str] = "", program: bool = False
-) -> None:
+def _switch_on(item: pytest.Item, marking: Marking) -> None:
     config = item.config
-    names = [without] if isinstance(without, str) else without
-    config.stash[NODE].strict(enabled, without=[*config.getoption("--kvorum-without"), *names])
-    if enabled:
-        labels = _start_labels(config)
-        labels.exempts_tests = program
+    without = [*config.getoption("--kvorum-without"), *marking.omitted]
+    config.stash[NODE].strict(marking.enabled, without=without)
+    if marking.enabled:
+        labels = start_labels(config)
+        labels.exempts_tests = marking.program
         if isinstance(item, pytest.Function):  # The file of a doctest belongs to the program.
             labels.sites.add_test_file(item.path)
 

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 from pathlib import Path
 
 import pytest
@@ -258,11 +257,10 @@ def test_example_of_the_manual_shows_its_finding_and_passes_after_the_fix(tmp_pa
     page = (ROOT / "docs" / "dynamodb-testing.md").read_text()
     blocks = re.findall(r"^```\w+\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     program, test, finding, fix, comment = blocks[:5]
-    shutil.copytree(ROOT / "deploy" / "compose" / "tables", tmp_path / "tables")
     files = {"cart.py": program, "test_cart.py": test}
     assert "1 passed" in run_pytest(tmp_path, files)
-    assert finding in run_pytest(tmp_path, files, "--kvorum-strict-program")
+    assert finding in run_pytest(tmp_path, files, "--kvorum-check")
     careless = program.splitlines(keepends=True)[int(re.findall(r"cart.py:(\d+)", finding)[0]) - 1]
     for line in (fix, comment):
         files["cart.py"] = program.replace(careless, line)
-        assert "1 passed" in run_pytest(tmp_path, files, "--kvorum-strict-program")
+        assert "1 passed" in run_pytest(tmp_path, files, "--kvorum-check")

@@ -5,6 +5,7 @@ import sysconfig
 from collections.abc import Iterable
 from enum import Enum, auto
 from pathlib import Path
+from types import FrameType
 from typing import Final, NamedTuple
 
 from kvorum.testing.strict.call_stacks import Frame, Stack
@@ -50,6 +51,9 @@ class CallSite(NamedTuple):
     line: Line | None  # The responsible line.
     is_test: bool  # Whether a test or fixture made the call without going through the program.
     callers: list[Line]  # All lines that led to the call, from the innermost to that of the test.
+    # Those of the lines that belong to the program, from the responsible one outwards, each with
+    # the activation of its function (see ``Frame``).
+    frames: list[tuple[Line, FrameType | None]]
 
 
 class CallSites:
@@ -70,7 +74,7 @@ class CallSites:
 
     def find(self, stack: Stack) -> CallSite:
         """Return the site of the call that has this stack."""
-        lines: list[tuple[_Role, Line]] = []
+        lines: list[tuple[_Role, Line, FrameType | None]] = []
         for frame, outer in zip(stack, (*stack[1:], None), strict=True):
             if frame.module == "pluggy._callers":
                 break  # The remaining frames only run pytest.
@@ -81,15 +85,15 @@ class CallSites:
                 is_fixture = outer is not None and outer.module == "_pytest.fixtures"
                 function = frame.function.partition(".<locals>")[0]
                 line = Line(file, frame.line, function, frame.path)
-                lines.append((_Role.TEST if is_fixture else role, line))
-        roles = [role for role, _ in lines]
+                lines.append((_Role.TEST if is_fixture else role, line, frame.activation))
+        roles = [role for role, _, _ in lines]
         if _Role.TEST in roles:
             del lines[roles.index(_Role.TEST) + 1 :]
         for wanted in (_Role.PROGRAM, _Role.INSTALLED, _Role.TEST):
-            for role, line in lines:
-                if role is wanted:
-                    return CallSite(line, role is _Role.TEST, [one for _, one in lines])
-        return CallSite(None, False, [])
+            if frames := [(line, frame) for role, line, frame in lines if role is wanted]:
+                is_test, callers = wanted is _Role.TEST, [line for _, line, _ in lines]
+                return CallSite(frames[0][0], is_test, callers, [] if is_test else frames)
+        return CallSite(None, False, [], [])
 
     def _role_and_file(self, frame: Frame) -> tuple[_Role, str]:
         key = frame.module, frame.path

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
+from types import FrameType
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -30,6 +31,8 @@ class Frame(NamedTuple):
     path: str
     line: int
     function: str
+    # Identifies one call of the function. It is None unless ``CallStacks.keeps_activations``.
+    activation: FrameType | None = None
 
 
 Stack = tuple[Frame, ...]  # The innermost frame is first.
@@ -43,10 +46,11 @@ class CallStacks:
         self._patched: set[type] = set()
         self._origins = WeakKeyDictionary[object, Stack]()
         self.is_recording = False
+        self.keeps_activations = False
 
     def start(self) -> None:
         """Record origins from now on, also those of libraries that were imported recently."""
-        self._wrap(threading.Thread, "start", self._on_own_origin)
+        self._wrap(threading.Thread, "start", self._on_thread_start)
         self._wrap(ThreadPoolExecutor, "submit", self._on_submit)
         self._wrap(asyncio.BaseEventLoop, "create_task", self._on_create_task)
         if uvloop := sys.modules.get("uvloop"):
@@ -58,6 +62,13 @@ class CallStacks:
             self._wrap(model, "batch_get", self._on_generator)
         self.is_recording = True
 
+    def stop(self) -> None:
+        """Record no further origins, and release the variables of the functions in the others."""
+        if self.keeps_activations:
+            for owner, origin in [*self._origins.items()]:
+                self._origins[owner] = _without_activations(origin)
+        self.is_recording = self.keeps_activations = False
+
     def current(self) -> Stack:
         """Return the stack of the caller, continued by its origin."""
         task = _current_task()
@@ -68,7 +79,8 @@ class CallStacks:
         frame = inspect.currentframe()
         while frame is not None:
             module, code = str(frame.f_globals.get("__name__")), frame.f_code
-            frames.append(Frame(module, code.co_filename, frame.f_lineno or 0, code.co_qualname))
+            line, activation = frame.f_lineno or 0, frame if self.keeps_activations else None
+            frames.append(Frame(module, code.co_filename, line, code.co_qualname, activation))
             if module in PAGINATORS and frame.f_locals.get("self") in self._origins:
                 owner = frame.f_locals["self"]
                 break
@@ -102,6 +114,11 @@ class CallStacks:
         self._origins[owner] = self.current()
         return method(owner, *arguments, **options)
 
+    def _on_thread_start(self, start: Any, thread: threading.Thread) -> Any:
+        # The thread may be a worker that later serves other calls than the one which started it.
+        self._origins[thread] = _without_activations(self.current())
+        return start(thread)
+
     def _on_create_task(self, create_task: Any, /, *arguments: Any, **options: Any) -> Any:
         task = create_task(*arguments, **options)
         self._origins[task] = self.current()
@@ -121,6 +138,10 @@ class CallStacks:
             return job(*arguments, **options)
 
         return submit(executor, run)
+
+
+def _without_activations(stack: Stack) -> Stack:
+    return tuple(frame._replace(activation=None) if frame.activation else frame for frame in stack)
 
 
 def _with_origin(generator: Iterator[Any], origin: Stack) -> Iterator[Any]:

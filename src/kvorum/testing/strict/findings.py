@@ -5,11 +5,13 @@ A *finding* is one behavior of strict mode at one line. The process that runs a 
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
 SHOWN_MAX: Final = 20
+# The file, or the problem if the file is unknown, and the line number and behavior.
+Place = tuple[str, int, str]
 
 
 class Finding(TypedDict):
@@ -31,37 +33,49 @@ class Outcome(TypedDict):
     has_strict_calls: bool
 
 
-class Findings:
-    """The findings of one run."""
+class FindingList:
+    """Distinct findings, each with the tests that it has made fail."""
 
     def __init__(self) -> None:
-        self._findings: dict[tuple[object, ...], tuple[Finding, set[str]]] = {}  # With their tests.
+        self._findings: dict[Place, tuple[Finding, set[str]]] = {}
+
+    def add(self, test: str, findings: Iterable[Finding]) -> None:
+        for one in findings:
+            key = one["file"] or one["problem"], one["line"] or 0, one["behavior"]
+            self._findings.setdefault(key, (one, set()))[1].add(test)
+
+    @property
+    def places(self) -> list[Place]:
+        return [*self._findings]
+
+    def documents(
+        self, by_place: bool = False, without: Iterable[Place] = ()
+    ) -> list[dict[str, Any]]:
+        """Return the findings, of which the first has the most failed tests unless ``by_place``."""
+        keys = sorted(self._findings.keys() - without)
+        entries = [self._findings[key] for key in keys]
+        if not by_place:
+            entries.sort(key=lambda entry: -len(entry[1]))
+        return [{**finding, "failed_tests": sorted(tests)} for finding, tests in entries]
+
+
+class Findings:
+    """The findings of one run in strict mode."""
+
+    def __init__(self) -> None:
+        self._findings = FindingList()
         self._failed_tests: set[str] = set()
         self._has_exempt_calls = self._has_strict_calls = False
 
     def add(self, test: str, has_failed: bool, outcome: Outcome) -> None:
         self._has_exempt_calls |= outcome["has_exempt_calls"]
         self._has_strict_calls |= outcome["has_strict_calls"]
-        if not has_failed:
-            return
-        self._failed_tests.add(test)
-        for one in outcome["findings"]:
-            key = one["file"] or one["problem"], one["line"], one["behavior"]
-            self._findings.setdefault(key, (one, set()))[1].add(test)
+        if has_failed:
+            self._failed_tests.add(test)
+            self._findings.add(test, outcome["findings"])
 
     def document(self) -> dict[str, Any]:
-        """Return the findings, of which the first has the most failed tests."""
-        findings: list[dict[str, Any]] = [
-            {**finding, "failed_tests": sorted(tests)} for finding, tests in self._findings.values()
-        ]
-        findings.sort(
-            key=lambda one: (
-                -len(one["failed_tests"]),
-                one["file"] or one["problem"],
-                one["line"] or 0,
-                one["behavior"],
-            )
-        )
+        findings = self._findings.documents()
         explained = {test for one in findings for test in one["failed_tests"]}
         return {
             "findings": findings,
@@ -69,8 +83,7 @@ class Findings:
         }
 
     def write(self, path: Path) -> None:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(json.dumps(self.document(), indent=2) + "\n")
+        write_document(path, self.document())
 
     def summary(self) -> Iterator[str]:
         """Yield the lines for the terminal. There are none if there is nothing to report."""
@@ -84,18 +97,36 @@ class Findings:
         if not findings:
             return
         for one in findings[:SHOWN_MAX]:
-            place = f"{one['file']}:{one['line']} in {one['function']}"
-            tests = _failed_tests(len(one["failed_tests"]))
-            yield f"{place if one['file'] else 'Unknown line'}: [{one['behavior']}] {tests}"
-            yield f"    {one['problem']}"
-            yield f"    Fix: {one['fix']}"
+            yield from description_of(one)
         if findings[SHOWN_MAX:]:
             yield f"To list all {len(findings)} findings, add --kvorum-findings FILE."
         if others:
-            yield f"No finding explains the other {_failed_tests(len(others))}."
-        if known := next((one for one in findings if one["file"]), None):
-            yield f"To accept a finding, mark its line, as in: # kvorum: accept {known['behavior']}"
+            yield f"No finding explains the other {counted(len(others), 'failed test')}."
+        yield from how_to_accept(findings)
 
 
-def _failed_tests(count: int) -> str:
-    return f"{count} failed test{'s' * (count != 1)}"
+def write_document(path: Path, document: dict[str, Any]) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(document, indent=2) + "\n")
+
+
+def place_of(finding: dict[str, Any]) -> str:
+    if not finding["file"]:
+        return "Unknown line"
+    return f"{finding['file']}:{finding['line']} in {finding['function']}"
+
+
+def description_of(finding: dict[str, Any]) -> Iterator[str]:
+    tests = counted(len(finding["failed_tests"]), "failed test")
+    yield f"{place_of(finding)}: [{finding['behavior']}] {tests}"
+    yield f"    {finding['problem']}"
+    yield f"    Fix: {finding['fix']}"
+
+
+def how_to_accept(findings: list[dict[str, Any]]) -> Iterator[str]:
+    if known := next((one for one in findings if one["file"]), None):
+        yield f"To accept a finding, mark its line, as in: # kvorum: accept {known['behavior']}"
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"

@@ -1,0 +1,6 @@
+"""``pytest --kvorum-check``, which proves findings by repeating tests.
+
+``checker.py`` takes over the running of each test. ``proof.py`` decides which trials the test needs
+(see ``emulator/trial.py``), ``hidden_runs.py`` runs it without reporting, and ``page_keys.py``
+finds out what the program did with the key of a short page. ``summary.py`` reports the findings.
+"""

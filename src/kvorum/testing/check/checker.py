@@ -1,0 +1,176 @@
+"""Runs each test as often as its proof needs, and attaches the findings to its report."""
+
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+import pytest
+
+from kvorum.emulator.behaviors import Behavior
+from kvorum.emulator.trial import Result, Selection
+from kvorum.testing.check.hidden_runs import HiddenRun
+from kvorum.testing.check.page_keys import KeyUse, PageKeys
+from kvorum.testing.check.proof import Knowledge, Proof, Prover, Run, Verdict
+from kvorum.testing.check.summary import CheckOutcome
+from kvorum.testing.dynamodb_plugin import NODE, USES_NODE, WILL_REPEAT
+from kvorum.testing.strict.findings import Finding
+from kvorum.testing.strict.request_labels import RequestLabels
+from kvorum.testing.strict_plugin import (
+    LABELS,
+    UNITTEST_FIXTURES,
+    Marking,
+    marking_of,
+    start_labels,
+)
+
+FIX_OF_HANDLED: Final = (
+    "the program sends the further requests that this needs, so check how it combines their results"
+)
+
+
+@dataclass
+class _Trial:
+    """The trial of the current run, and what has been observed in it."""
+
+    selection: Selection | None  # None for the plain node.
+    result: Result = field(default_factory=Result)
+    key_uses: dict[str, KeyUse] = field(default_factory=dict)
+
+
+class Checker:
+    """The hooks of the process that runs the tests."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._knowledge = Knowledge(config.getoption("--kvorum-fail-on-risks"))
+        patch = pytest.MonkeyPatch()
+        config.add_cleanup(patch.undo)
+        self._page_keys = PageKeys(patch)
+        self._trial = _Trial(None)
+        self._has_program_calls = False
+        self._timeout: Any = None  # The settings of pytest-timeout for the current test, if any.
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_protocol(
+        self, item: pytest.Item, nextitem: pytest.Item | None
+    ) -> bool | None:
+        if not _is_checked(item):
+            return None
+        assert isinstance(item, pytest.Function)
+        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        self._has_program_calls = False
+        runs, verdict = self._prove(item, nextitem)
+        shown, labels = runs[verdict.shown.number], self._config.stash.get(LABELS, None)
+        outcome: CheckOutcome = {
+            "conclusion": verdict.conclusion.value,
+            "bugs": [_finding(one, labels) for one in verdict.proofs if one.is_bug],
+            "risks": [_finding(one, labels) for one in verdict.proofs if not one.is_bug],
+            "has_program_calls": self._has_program_calls,
+            "runs": len(runs),
+        }
+        shown.reports[0].kvorum_check_outcome = outcome  # type: ignore[attr-defined]
+        shown.report(last=runs[-1])
+        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+        self._timeout = None
+        return True
+
+    def _prove(
+        self, item: pytest.Function, next_item: pytest.Item | None
+    ) -> tuple[list[HiddenRun], Verdict]:
+        plan, runs = Prover(self._knowledge).plan(), list[HiddenRun]()
+        selection, verdict = next(plan), None
+        properties = item.user_properties.copy()
+        while verdict is None:
+            trial = self._trial = _Trial(selection)
+            item.stash[WILL_REPEAT] = False
+            item.user_properties[:] = properties
+            if runs and self._timeout is not None:
+                item.ihook.pytest_timeout_cancel_timer(item=item)
+                item.ihook.pytest_timeout_set_timer(item=item, settings=self._timeout)
+            run = HiddenRun(item)
+            run.set_up_and_call()
+            has_failed = any(report.failed for report in run.reports)
+            is_skipped = not has_failed and run.reports[-1].skipped
+            try:
+                selection = plan.send(
+                    Run(len(runs), has_failed, is_skipped, trial.result, trial.key_uses)
+                )
+            except StopIteration as end:
+                verdict = end.value
+            runs.append(run)
+            will_repeat = item.stash[WILL_REPEAT] = verdict is None
+            run.tear_down(next_item, will_repeat)
+        self._trial = _Trial(None)
+        return runs, verdict
+
+    @pytest.hookimpl(tryfirst=True, optionalhook=True)
+    def pytest_timeout_set_timer(self, settings: Any) -> None:
+        """Remember a test's time limit, which applies to each of its runs."""
+        self._timeout = settings
+
+    @pytest.hookimpl(hookwrapper=True)  # pluggy before 1.2 supports only this style of wrapper.
+    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, Any, None]:
+        """Apply the trial to the test itself, but not to its fixtures."""
+        if self._trial.selection is None or USES_NODE not in item.stash:
+            yield
+            return
+        with self._running_trial(item, self._trial.selection):
+            yield
+
+    @contextmanager
+    def _running_trial(self, item: pytest.Item, selection: Selection) -> Generator[None]:
+        node, trial = self._config.stash[NODE], self._trial
+        without = [*self._config.getoption("--kvorum-without")]
+        node.start_trial(selection, without + (marking_of(item) or Marking()).omitted)
+        labels = start_labels(self._config)
+        labels.exempts_tests = True
+        labels.sites.add_test_file(item.path)
+        labels.name_program_calls()
+        self._page_keys.start(labels.current_site)
+        case = getattr(item, "instance", None)
+        try:
+            with pytest.MonkeyPatch.context() as patch:
+                for name in UNITTEST_FIXTURES:  # pytest runs them as part of the test.
+                    if method := getattr(case, name, None):
+                        patch.setattr(case, name, partial(_run_exempt, labels, method))
+                yield
+        finally:
+            trial.key_uses = self._page_keys.stop()
+            self._has_program_calls |= labels.strict_requests > 0
+            trial.result = node.end_trial()
+
+
+def _is_checked(item: pytest.Item) -> bool:
+    """A doctest cannot be repeated, and a test that is marked as fully strict stays so."""
+    try:
+        marking = marking_of(item)
+    except TypeError:
+        return False  # The marker is invalid, which fails the test when it runs as usual.
+    return isinstance(item, pytest.Function) and (marking is None or marking.is_for_program)
+
+
+def _run_exempt(
+    labels: RequestLabels, method: Callable[..., None], /, *arguments: Any, **options: Any
+) -> None:
+    __tracebackhide__ = True
+    labels.exempts_all = True
+    try:
+        method(*arguments, **options)
+    finally:
+        labels.exempts_all = False
+
+
+def _finding(proof: Proof, labels: RequestLabels | None) -> Finding:
+    effect, behavior = proof.effect, proof.effect.cause.behavior
+    line = proof.line or (labels.lines.get(effect.cause.caller) if labels else None)
+    is_combined = behavior in (Behavior.SHORT_PAGES, Behavior.UNPROCESSED_ITEMS)
+    return {
+        "file": line.file if line else None,
+        "line": line.number if line else None,
+        "function": line.function if line else None,
+        "behavior": behavior.value,
+        "problem": effect.problem,
+        "fix": FIX_OF_HANDLED if effect.is_handled and is_combined else effect.fix,
+    }
