@@ -4,6 +4,7 @@ import json
 from functools import partial
 from typing import Any, Final
 
+from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads.dynamodb_sdk import definitions
 from tests.costs import data, minimums
 from tests.costs.cluster import LONG_AFTERMATH_US, MeteredCluster
@@ -19,6 +20,15 @@ ITEM_BYTES: Final = len(json.dumps(item(LARGE_KEY), separators=(",", ":")))
 read = partial(minimums.read, size=ITEM_BYTES)
 write = partial(minimums.write, is_atomic=True, size=ITEM_BYTES)
 WRITE: Final = write()
+DELETE: Final = in_turn(
+    "a tombstone, and its removal", write(size=0), in_background(minimums.write(size=0))
+)
+FINISHED: Final = 900  # The deleted jobs at the start of a queue.
+PAST_DELETES: Final = in_turn(
+    "each tombstone is read", read(), in_background(read(FINISHED, size=0))
+)
+EXPIRY: Final = {"Enabled": True, "AttributeName": "expires"}
+LIFETIME_SECONDS: Final = 15
 CHANGE: Final = in_turn("a write, and a notice to all", WRITE, ask_all_nodes())
 STREAM: Final = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
 section = Section("DynamoDB API")
@@ -67,10 +77,7 @@ def update_item(cluster: MeteredCluster) -> None:
         )
 
 
-@section.add(
-    "DeleteItem",
-    in_turn("a tombstone, and its removal", write(size=0), in_background(minimums.write(size=0))),
-)
+@section.add("DeleteItem", DELETE)
 def delete_item(cluster: MeteredCluster) -> None:
     for number in cluster.repeat(CALLS):
         cluster.dynamodb("DeleteItem", TableName="orders", Key=item_key(key(number)))
@@ -132,6 +139,58 @@ def query_index(cluster: MeteredCluster) -> None:
         assert page["Count"] == PAGE
 
 
+def _next_job(cluster: MeteredCluster) -> Any:
+    page = cluster.dynamodb(
+        "Query",
+        TableName="orders",
+        KeyConditionExpression="id = :id",
+        ExpressionAttributeValues={":id": {"S": LARGE_KEY}},
+        Limit=1,
+    )
+    return page["Items"][0]
+
+
+@section.add("a queue's job", in_turn("put, poll and delete", WRITE, read(), DELETE))
+def work_on_queue(cluster: MeteredCluster) -> None:
+    for number in cluster.repeat(CALLS):
+        added = item(LARGE_KEY, data.LARGE_KEY_RECORDS + number)
+        cluster.dynamodb("PutItem", TableName="orders", Item=added)
+        assert _next_job(cluster) == item(LARGE_KEY, number)
+        cluster.dynamodb("DeleteItem", TableName="orders", Key=item_key(LARGE_KEY, number))
+
+
+@section.add(f"first poll past {FINISHED} deletes", PAST_DELETES, aftermath_us=0, earlier_polls=0)
+@section.add(f"next poll past {FINISHED} deletes", read(), aftermath_us=0, earlier_polls=1)
+def poll_queue(cluster: MeteredCluster, earlier_polls: int) -> None:
+    for first in range(0, FINISHED, 25):
+        keys = [item_key(LARGE_KEY, first + offset) for offset in range(25)]
+        deletes = [{"DeleteRequest": {"Key": one}} for one in keys]
+        cluster.dynamodb("BatchWriteItem", RequestItems={"orders": deletes})
+    cluster.settle(2 * SECOND)
+    cluster.flush()
+    for _ in range(earlier_polls):
+        _next_job(cluster)
+    with cluster.timed():
+        assert _next_job(cluster) == item(LARGE_KEY, FINISHED)
+
+
+@section.add("PutItem that expires", in_turn("a write, and a delete", WRITE, in_background(DELETE)))
+def put_expiring_item(cluster: MeteredCluster) -> None:
+    data.create_dynamodb_table(cluster, "carts")
+    cluster.dynamodb("UpdateTimeToLive", TableName="carts", TimeToLiveSpecification=EXPIRY)
+    cluster.settle()
+    for number in cluster.repeat(CALLS):
+        expires = {"N": str(cluster.world.running[0].node.env.wall // SECOND + LIFETIME_SECONDS)}
+        cluster.dynamodb(
+            "PutItem", TableName="carts", Item=item(key(number)) | {"expires": expires}
+        )
+    # The memtables would hide the reads of the items, and then those of their tombstones.
+    cluster.flush()
+    cluster.sleep(LIFETIME_SECONDS * SECOND)
+    cluster.flush()
+    assert cluster.dynamodb("GetItem", TableName="carts", Key=item_key(key(0))) == {}
+
+
 @section.add(f"Scan of {ALL_ORDERS:,}", read(ALL_ORDERS))
 def scan(cluster: MeteredCluster) -> None:
     for _ in cluster.repeat(2 * BULK_CALLS):
@@ -159,8 +218,7 @@ def set_time_to_live(cluster: MeteredCluster) -> None:
     data.create_dynamodb_table(cluster, "carts")
     cluster.settle()
     with cluster.timed():
-        expiry = {"Enabled": True, "AttributeName": "expires"}
-        cluster.dynamodb("UpdateTimeToLive", TableName="carts", TimeToLiveSpecification=expiry)
+        cluster.dynamodb("UpdateTimeToLive", TableName="carts", TimeToLiveSpecification=EXPIRY)
         cluster.wait_until(is_enabled)
 
 

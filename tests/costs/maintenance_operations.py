@@ -17,7 +17,7 @@ from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import Machine
 from tests.costs.cluster import REPLICAS, MeteredCluster
-from tests.costs.data import KEYS, RECORDS, VALUE, key
+from tests.costs.data import KEYS, RECORDS, VALUE, create_dynamodb_table, key
 from tests.costs.meter import Cost
 from tests.costs.minimums import Minimum, ask_all_nodes, copy, in_turn, read, write
 from tests.costs.operations import Section
@@ -25,6 +25,7 @@ from tests.costs.operations import Section
 TICKS_PER_SECOND: Final = 5
 BATCH: Final = 100
 MISSED: Final = 1000
+IDLE_TABLES: Final = 500
 MOVED: Final = RECORDS * REPLICAS // (REPLICAS + 1)  # The share of a fourth node.
 CLIENTS: Final = in_turn(
     "5 gets, 5 atomic puts, a batch",
@@ -203,5 +204,15 @@ def idle(cluster: MeteredCluster, writes: int) -> None:
     for table in ("lww", "atomic"):
         cluster.client.table(table).put_many({key(number): VALUE for number in range(writes)})
     cluster.sleep(SECOND)
+    with cluster.timed():
+        cluster.sleep(60 * SECOND)
+
+
+@idling.add(f"a minute of idling, {IDLE_TABLES} tables", IDLE, aftermath_us=0)
+def idle_with_many_tables(cluster: MeteredCluster) -> None:
+    for number in range(IDLE_TABLES):
+        create_dynamodb_table(cluster, f"table-{number}")
+    cluster.settle()
+    cluster.flush()
     with cluster.timed():
         cluster.sleep(60 * SECOND)

@@ -17,7 +17,8 @@ class Operation(NamedTuple):
     minimum: Minimum
     run: Callable[..., None]  # Takes a ``MeteredCluster``.
     # How long the cluster keeps running after the operation. It is 0 in the rows that show the
-    # cost of idling, which is subtracted from all other rows.
+    # cost of idling, which is subtracted from the other rows, and in those of a single read whose
+    # preparation leaves work behind.
     aftermath_us: int
 
 

@@ -226,6 +226,17 @@ class TableKind(ABC):
         """Return whether a deleted or expired record may be removed from the store."""
         return True
 
+    def reap_time(self, key: bytes, record: bytes, wall: int, is_new: bool) -> int:
+        """Return the wall time at which ``may_reap`` is expected to become true, or else 0.
+
+        The tombstone is not read again before then. ``is_new`` says that it has just been stored.
+        """
+        return 0
+
+    def latest_reap_time(self, wall: int) -> int:
+        """Return a time that no result of ``reap_time`` up to the time ``wall`` exceeds."""
+        return 0
+
 
 class UnsupportedKind(TableKind):
     """Stands in for a kind of table that this node does not support, such as a newer kind."""

@@ -25,6 +25,9 @@ class LeaderScanResult(msgspec.Struct, array_like=True, gc=False):
     has_records: bool = False  # Unused, but keeps the positions of the later fields.
     # In a leader's scan of records: the index of the first log entry that the rows do not reflect.
     log_end: int = 0
+    # In a leader's scan of the DynamoDB catalog: the hash of the Merkle leaf in which the scan
+    # begins, which changes with each of the leaf's records. It is 0 if it is unknown.
+    leaf_hash: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

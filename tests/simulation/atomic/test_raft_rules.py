@@ -225,10 +225,8 @@ def votes_before_anti_entropy(patch: Patch) -> None:
 def reads_without_confirming_leadership(patch: Patch) -> None:
     original = RaftLeader.wait_for_commit
 
-    def wait_for_commit(
-        self: RaftLeader, request: PendingRequest, written: bool, check: bytes = b""
-    ) -> None:
-        original(self, request, written, check)
+    def wait_for_commit(self: RaftLeader, request: PendingRequest, *arguments) -> None:
+        original(self, request, *arguments)
         request.read_seq = 0
         self.advance_commit_index()
 

@@ -16,13 +16,16 @@ from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.protocol.background_scheduler import BackgroundScheduler
+from kvorum.protocol.local_get import local_get
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.simulator.runtime import machine as machines
 from kvorum.storage.wal_replay import segment_name, segment_number
 from kvorum.testing import Cluster
 from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, lowered
+from kvorum.wire.client_frames import LEADER_SCAN, get_frame
 from kvorum.wire.messages import DamageStatus
+from kvorum.wire.scan_result import decode_scan_result
 from tests.support.job_costs import count_costs
 
 
@@ -581,6 +584,52 @@ def test_read_that_no_follower_confirms_does_not_wait_for_the_background_share(l
     before = counters.records_scanned
     assert len(list(lab.accounts.range("k", limit=10))) == 10
     assert counters.records_scanned - before > 200
+
+
+def finish_jobs(lab, count):
+    """Leave tombstones for the first jobs of the queue, except for the job 0020."""
+    fill_queue(lab, count + 1)
+    lab.accounts.delete("k")
+    for number in range(count):
+        if number != 20:
+            lab.accounts.delete("k", sort_key=f"{number:04}")
+    lab.flush()
+    return lab.key("accounts") + b"0020"
+
+
+def first_job(lab):
+    return next(iter(lab.accounts.range("k", limit=1))).sort_key
+
+
+def test_disputed_scan_leaves_no_range_that_later_scans_skip(lab, under_load):
+    lab.damage(lab.leader, finish_jobs(lab, 40))
+    confirmed = lab.node(lab.leader).replica.chunks.confirmed_ranges
+    assert first_job(lab) == b"0020"
+    assert confirmed.bounds() == []
+    assert lab.refilled() == [lab.leader]
+
+
+@pytest.mark.pure
+def test_responses_pass_a_scan_that_awaits_its_check(lab, under_load, monkeypatch):
+    finish_jobs(lab, 40)
+    scrubs, scanned = [], []
+    monkeypatch.setattr(cross_checks, "CHUNKS_MAX", 0)
+    monkeypatch.setattr(CrossChecks, "scrub", lambda _, checks, done: scrubs.append(done))
+    node, process, start = (
+        lab.node(lab.leader),
+        lab.machine(lab.leader).process,
+        lab.key("accounts"),
+    )
+    frame = get_frame(0, LEADER_SCAN, table_id_of(start), start, start + b"9", 0, 1)
+    process.defer(lambda: local_get(node, frame, scanned.append))
+    lab.cluster.sleep(0.2)
+    lab.accounts.put("k", b"new job", sort_key="0100")
+    assert lab.accounts.get("k", sort_key="0100").value == b"new job"
+    assert scanned == []
+    process.defer(scrubs[0])
+    lab.cluster.sleep(0.01)
+    assert decode_scan_result(scanned[0].values[0].data).rows[0][0] == start + b"0020"
+    assert node.replica.chunks.confirmed_ranges.bounds() == []
 
 
 def test_waiting_verifications_of_one_leaf_share_a_scan(lab):

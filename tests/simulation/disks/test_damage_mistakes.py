@@ -1,15 +1,21 @@
 """The simulator catches a node that believes its damaged disk, or distrusts an intact one."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
+from kvorum.features.atomic.raft.open_checks import OpenChecks
+from kvorum.model.keyspace import SPACE_RECORDS
+from kvorum.model.records.liveness import is_live
+from kvorum.model.records.stored_record import record_offset
+from kvorum.simulator.faults import damage_faults
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.simulation import checker_of
-from kvorum.simulator.workloads.dynamodb_calls import STREAMED
+from kvorum.simulator.workloads.dynamodb_calls import INDEXED, STREAMED
 from kvorum.storage import wal
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.simulation.dynamodb.test_faults import calm_plan, on_table
@@ -32,6 +38,26 @@ def items_under_load(seed):
     return replace(plan, faults=damage(seed), freeze_bytes=2_000, thresholds=limits)
 
 
+def index_with_tombstones(seed):
+    """Updates leave tombstones in two indexes. Then a disk hides rows, and queries pass them."""
+    plan = on_table(INDEXED, calm_plan(seed, ["update"] * 40 + ["query"] * 10, SECOND))
+    work = [
+        replace(one, at=one.at + 3 * SECOND) if one.kind == "query" else replace(one, key=number)
+        for number, one in enumerate(plan.work)
+    ]
+    limits = {"checked_rows_per_second": 0, "dead_range_records": 1}
+    faults = (PlannedFault(3 * SECOND, "hidden_rows", 1 + seed % 3),)
+    plan = replace(plan, keys=8, duration=4 * SECOND, work=tuple(work), faults=faults)
+    return replace(plan, freeze_bytes=2_000, thresholds=limits)
+
+
+def records_before_tombstones(machine, keys, _):
+    """Choose the rows to hide. Few of those that the fault would choose are among tombstones."""
+    rows = {key: machine.stored(key) for key in keys if key.startswith(SPACE_RECORDS)}
+    live = {key: is_live(row, record_offset(row), 0) for key, row in rows.items() if row}
+    return [key for key, following in pairwise(live) if live[key] and not live[following]]
+
+
 def keys(seed):
     return replace(draw_plan(25), seed=seed, faults=damage(seed), freeze_bytes=2_000, points=())
 
@@ -43,6 +69,16 @@ def power_losses(seed):
 
 def trusts_the_leaders_disk(patch):
     patch.setattr(CrossChecks, "of_key", lambda self, key: b"")
+
+
+def skips_tombstones_before_their_confirmation(patch):
+    attach = OpenChecks.attach
+
+    def attach_and_confirm(checks, check, dead_runs):
+        attach(checks, check, dead_runs)
+        checks._resolve_runs(check, True)
+
+    patch.setattr(OpenChecks, "attach", attach_and_confirm)
 
 
 def ignores_damage(patch):
@@ -65,6 +101,17 @@ def records_unsynced_position(patch):
     ],
 )
 def test_mistake_fails_a_plan_that_passes_without_it(draw, mistake, checker):
+    assert_only_the_mistake_fails(draw, mistake, checker)
+
+
+@pytest.mark.pure
+def test_range_from_an_unconfirmed_scan_is_caught(monkeypatch):
+    monkeypatch.setattr(damage_faults, "_choose_rows", records_before_tombstones)
+    mistake = skips_tombstones_before_their_confirmation
+    assert_only_the_mistake_fails(index_with_tombstones, mistake, "dead range")
+
+
+def assert_only_the_mistake_fails(draw, mistake, checker):
     seen = set()
     for seed in range(1, 12):
         with pytest.MonkeyPatch.context() as patch:

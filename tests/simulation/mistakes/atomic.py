@@ -54,10 +54,8 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
 def responds_before_the_entry_is_committed(patch: Patch) -> None:
     original = RaftLeader.wait_for_commit
 
-    def wait_for_commit(
-        self: RaftLeader, request: PendingRequest, written: bool, check: bytes = b""
-    ) -> None:
-        original(self, request, written, check)
+    def wait_for_commit(self: RaftLeader, request: PendingRequest, *arguments) -> None:
+        original(self, request, *arguments)
         if request in self.pending:
             self.pending.remove(request)
             request.on_committed(self)

@@ -762,6 +762,22 @@ class Catalog:
             start = read.end
         return records[:count]
 
+    def digest(self, call: NodeCall) -> Steps[int]:
+        """Return a number that changes whenever any description does, or 0 if there is none.
+
+        This reads no description. It uses the hash of the Merkle leaf that contains all of them.
+        """
+        settings = yield from self._catalog_table(call)
+        if settings is None:
+            return 0
+        prefix = self._node.requests.locator.engine_key(settings.id, DESCRIPTIONS_KEY, b"")
+        (payload,) = yield from call.send_all(
+            [call.scan_request(settings.id, prefix, prefix + b"\0", False)]
+        )
+        assert payload is not None
+        # Compatibility with 0.5.0: its leaders send no hash, so the result is 0.
+        return decode_scan_result(payload).leaf_hash
+
     def size_of(self, name: str) -> tuple[int, int]:
         """Return the approximate number of records in a storage table, and their size in bytes."""
         settings = self._node.registry.by_name(name)

@@ -4,6 +4,8 @@ Every node that serves the API does this. The pending work and its progress are 
 descriptions, so a node keeps nothing that a restart could lose. Nodes need no lease either: a step
 can safely run twice, a node stops working on a table when another node overtakes it, and any node
 takes over a table whose work has not advanced between two polls.
+
+A poll reads the descriptions only if one of them has changed (``catalog_survey.py``).
 """
 
 from collections.abc import Callable
@@ -15,8 +17,8 @@ from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
+from kvorum.dynamodb.tables.catalog_survey import CatalogSurvey, survey_catalog
 from kvorum.dynamodb.tables.deleted_tables import list_deleted_tables
-from kvorum.dynamodb.tables.stream_specification import readable_streams
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.internal_errors import contain
@@ -24,8 +26,7 @@ from kvorum.protocol.internal_errors import contain
 # The interval at which background work is started. Nothing is started while earlier work is still
 # running.
 TICK_SECONDS: Final = 1.0
-POLL_INTERVAL_US: Final = 5_000_000  # Interval between reads of all table descriptions.
-PAGE_TABLES: Final = 100
+POLL_INTERVAL_US: Final = 5_000_000  # Interval between checks of the table descriptions.
 ALL_TABLES: Final = "*"  # Logged in place of a table name when the descriptions cannot be read.
 
 
@@ -44,6 +45,7 @@ class Maintenance:
         # The cluster's ``Lineage`` when the table descriptions were last read. If the current value
         # differs, a restore or failover may have happened since then.
         self._lineage: Lineage | None = None
+        self._survey: CatalogSurvey | None = None
         self._poll_at = 0
         self._is_in_round = False
         self._has_missed_tick = False
@@ -118,26 +120,18 @@ class Maintenance:
         """
         catalog = self._api.catalog
         self._poll_at = self._node.env.now + POLL_INTERVAL_US
-        lineage = catalog.lineage
-        progress: dict[str, object] = {}
-        streamless, read_at = [], self._node.clocks.wall
-        after = ""
-        while True:
-            page = yield from catalog.records(call, after, PAGE_TABLES)
-            for record in page:
-                if not readable_streams(record.streams, read_at):
-                    streamless.append(record.stored_in)
-                if record.has_pending_work or catalog.in_current_lineage(record) is not record:
-                    reached = progress[record.name] = backfill.progress_of(record)
-                    if self._progress.get(record.name, reached) == reached:
-                        self._backfills.schedule(record.name)
-            if len(page) < PAGE_TABLES:
-                break
-            after = page[-1].name
-            yield from call.pause(0)
-        self._progress, self._lineage = progress, lineage
+        lineage, read_at = catalog.lineage, self._node.clocks.wall
+        # The digest is read first, so that a change during the survey leads to another survey.
+        digest = yield from catalog.digest(call)
+        survey = self._survey
+        if survey is None or not survey.is_current(digest, lineage, read_at):
+            survey = self._survey = yield from survey_catalog(call, digest, lineage, read_at)
+        for name, reached in survey.progress.items():
+            if self._progress.get(name, reached) == reached:
+                self._backfills.schedule(name)
+        self._progress, self._lineage = dict(survey.progress), lineage
         retention = self._node.feature(AtomicTables).groups.retention
-        retention.unread.set_streamless(frozenset(streamless), read_at)
+        retention.unread.set_streamless(survey.streamless, read_at)
         # A stream is saved before its table is dropped, so the order of these two reads matters.
         if deleted := retention.unread.newly_deleted():
             streamed = yield from list_deleted_tables(call, None)

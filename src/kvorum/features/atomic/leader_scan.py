@@ -25,9 +25,11 @@ from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_LOG
+from kvorum.model.merkle import leaf_of
 from kvorum.model.records.record import HEAD_BYTES, NO_PUT_ID, Value, lww_record, pack_value
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.dead_ranges import DeadRun
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import DEFAULT, GET_HEAD_BYTES, WHOLE_RECORD, unpack_get
@@ -55,25 +57,29 @@ def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
     return start if is_valid else b""
 
 
-def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> tuple[bytes, bytes]:
+def scan_on_leader(
+    core: Core, leader: RaftLeader, payload: bytes
+) -> tuple[bytes, bytes, list[DeadRun]]:
     """Serve a scan request.
 
-    Return a record whose value is the encoded ``LeaderScanResult``, and the check that a follower
-    must confirm, if any (``raft/cross_checks.py``).
+    Return a record whose value is the encoded ``LeaderScanResult``, the checks that a follower must
+    confirm, if any (``raft/cross_checks.py``), and the tombstones that those checks cover.
     """
     log, unapplied = leader.log, leader.unapplied_records
     _, flags, key_length, _, reverse, wanted, _, table_id = unpack_get(payload, 0)
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
     end = payload[GET_HEAD_BYTES + key_length :]
     if start[:1] == SPACE_LOG:
-        return scan_log(core.store, log, table_id, start, end, log.last_index), b""
+        return scan_log(core.store, log, table_id, start, end, log.last_index), b"", []
     end = min(end, core.ring.partition_range(log.partition)[1])
     # Read a few more records than wanted, because each unapplied entry may delete one.
     most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
     first_scan = len(core.store.buffer.read_scans)
-    chunk = core.replica.chunks.read_live(
-        table_id, start, end, reverse != 0, core.clocks.wall, most
-    )
+    chunks, wall = core.replica.chunks, core.clocks.wall
+    if leader.has_second_reader:
+        chunk = chunks.read_for_check(table_id, start, end, reverse != 0, wall, most)
+    else:
+        chunk = chunks.read_live(table_id, start, end, reverse != 0, wall, most)
     if chunk.damaged:
         raise CorruptRecord
     stored_records = chunk.stored_records
@@ -88,13 +94,23 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> tuple[byte
     for key, stored in stored_records.items():
         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
             record = record_of(stored)
-            if is_alive(record) and not expires_by(record, core.clocks.wall):
+            if is_alive(record) and not expires_by(record, wall):
                 rows.append((key, record if has_records else Value(record[HEAD_BYTES:]).data))
     result = LeaderScanResult(chunk.start, chunk.end, rows, log_end=log.last_index + 1)
+    if leader.groups.retention.unread.is_catalog(table_id):
+        result.leaf_hash = _leaf_hash(core, leader, leaf_of(start))
     check = b""
     if leader.has_second_reader:
-        check = leader.groups.cross_checks.of_chunk(table_id, chunk, core.clocks.wall, first_scan)
-    return _as_record(result), check
+        check = leader.groups.cross_checks.of_chunk(table_id, chunk, wall, first_scan)
+    return _as_record(result), check, chunk.dead_runs
+
+
+def _leaf_hash(core: Core, leader: RaftLeader, leaf: int) -> int:
+    """Return a leaf's hash, or 0 if the hash may not reflect all entries of the log."""
+    trees = core.records.trees
+    if trees.stale[leaf] or any(leaf_of(key) == leaf for key in leader.unapplied_records):
+        return 0
+    return trees.leaves[leaf]
 
 
 def scan_log(

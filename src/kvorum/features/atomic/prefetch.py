@@ -8,6 +8,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.dead_ranges import DeadRanges
 from kvorum.storage.engine import MAX_KEY_BYTES
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.scan_window import Scan
@@ -35,16 +36,34 @@ def prefetch_scan(core: Core, groups: RaftGroups, payload: bytes, wait: Wait) ->
             scan = Scan([(start, end)], LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
             prefetcher.fetch_scan(scan, wait)
     elif may_lead(groups, key):
-        end = min(end, core.ring.partition_range(core.ring.partition_of_engine_key(key))[1])
-        prefetch_live(core, table_id, start, end, r != 0, wait)
+        partition = core.ring.partition_of_engine_key(key)
+        end = min(end, core.ring.partition_range(partition)[1])
+        leader, chunks = groups.leaders.get(partition), core.replica.chunks
+        is_checked = leader is None or leader.has_second_reader
+        skipped = chunks.confirmed_ranges if is_checked else chunks.dead_ranges
+        _prefetch_outside(core, skipped, table_id, start, end, r != 0, wait)
 
 
 def prefetch_live(
     core: Core, table_id: bytes, start: bytes, end: bytes, reverse: bool, wait: Wait
 ) -> None:
     """Prefetch the first chunk that ``ChunkReader.read_live`` reads."""
-    if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
-        core.replica.chunks.prefetch(start, end, reverse, wait, core.clocks.wall)
+    _prefetch_outside(core, core.replica.chunks.dead_ranges, table_id, start, end, reverse, wait)
+
+
+def _prefetch_outside(
+    core: Core,
+    skipped: DeadRanges,
+    table_id: bytes,
+    start: bytes,
+    end: bytes,
+    reverse: bool,
+    wait: Wait,
+) -> None:
+    is_one_key = reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]
+    start, end = skipped.skip(table_id, start, end, reverse, core.clocks.wall)
+    if is_one_key:
+        core.replica.chunks.prefetch(start, end, reverse, wait)
     else:
         core.replica.chunks.prefetch_table(table_id, start, end, wait)
 

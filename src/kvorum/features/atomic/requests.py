@@ -104,6 +104,7 @@ from kvorum.protocol.environment import ClientChannel, begin_request, record_lat
 from kvorum.protocol.feature import PendingWrites, TableKind
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
+from kvorum.protocol.replicas.dead_ranges import DeadRun
 from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.forward import ForwardedRequest
@@ -156,6 +157,12 @@ LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the 
 REROUTE_PAUSE_US: Final = 20_000
 # A leader deletes no further expired values while this many of its writes await their commit.
 UNAPPLIED_EXPIRIES_MAX: Final = 1024
+# Beyond the lifetime of its put id, an entry waits for this many periodic checks of its log: two
+# until its age is noted, and two until every replica has compacted it.
+COMPACTION_CHECKS: Final = 4
+# The wait of a tombstone is rounded up to one of this many steps. Tombstones thus share their reap
+# rounds, and a key that is deleted again and again has few rows in the due index.
+REAP_TIME_STEPS: Final = 32
 
 
 class AtomicRequest(PendingRequest):
@@ -477,8 +484,8 @@ class AtomicRequests(TableKind):
             if self._core.clocks.is_waiting:
                 raise NotWritten(OVERLOADED, WAITING_FOR_CLOCKS)
             if request.payload[0] == GET and frame_flags(request.payload) & LEADER_SCAN:
-                request.record, check = self._scan(request, leader)
-                leader.wait_for_commit(request, False, check)
+                request.record, check, dead_runs = self._scan(request, leader)
+                leader.wait_for_commit(request, False, check, dead_runs)
                 return
             record = self._newest_record(request.key, leader, put)
             if record and record_flags(record, 0) & EXPIRES:
@@ -511,8 +518,10 @@ class AtomicRequests(TableKind):
             else:
                 self._fail(request, refusal.code, refusal.text)
 
-    def _scan(self, request: AtomicRequest, leader: RaftLeader) -> tuple[bytes, bytes]:
-        """Return the result of a scan and its check. Raises ``NotWritten`` or ``CorruptRecord``."""
+    def _scan(
+        self, request: AtomicRequest, leader: RaftLeader
+    ) -> tuple[bytes, bytes, list[DeadRun]]:
+        """Return the result of ``scan_on_leader``. Raises ``NotWritten`` or ``CorruptRecord``."""
         try:
             return scan_on_leader(self._core, leader, request.payload)
         except CorruptRecord:
@@ -579,6 +588,34 @@ class AtomicRequests(TableKind):
             if log is None
             else log_index_of(record) <= log.compacted_index
         )
+
+    @override
+    def reap_time(self, key: bytes, record: bytes, wall: int, is_new: bool) -> int:
+        """Return when a tombstone's entry will have been compacted, if no replica is down.
+
+        A node without the log, for example in another region, assumes that a new tombstone has a
+        new entry. Its rounds would fail until the primary region has compacted that entry.
+        """
+        log = self.groups.loaded(self._core.ring.partition_of_engine_key(key))
+        if log is None:
+            return self.latest_reap_time(wall) if is_new else 0
+        index = log_index_of(record)
+        if index <= log.compacted_index:
+            return 0
+        return self._compaction_time(wall, max(0, self.groups.put_id_time() - log.noted_at(index)))
+
+    @override
+    def latest_reap_time(self, wall: int) -> int:
+        return self._compaction_time(wall, 0)
+
+    def _compaction_time(self, wall: int, age_us: int) -> int:
+        """Return when all replicas will have compacted an entry of this age, or 0 if by now."""
+        config = self.config
+        wait_us = (2 * config.retry_window_ms + COMPACTION_CHECKS * config.probe_interval_ms) * 1000
+        if age_us >= wait_us:
+            return 0
+        at, step_us = wall + wait_us - age_us, wait_us // REAP_TIME_STEPS
+        return at + -at % step_us
 
     @override
     def pending_writes(self, table_id: bytes, first: int, end: int) -> PendingWrites | None:

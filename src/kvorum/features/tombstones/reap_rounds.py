@@ -75,8 +75,9 @@ EXAMINE_COST: Final = 2
 # If tombstone removal in a partition keeps removing nothing, the pause between attempts grows to at
 # most this many times ``reap_interval_ms``.
 BACKOFF_INTERVALS_MAX: Final = 64
-# The tombstones of atomic tables wait minutes for log compaction. A partition that has only those
-# pauses for one interval for each of them, up to this limit, instead of rereading them constantly.
+# The tombstones of atomic tables wait for log compaction, which a replica that is down delays for
+# an unknown time. A partition that has only such tombstones pauses for one interval for each of
+# them, up to this limit, instead of rereading them constantly.
 WAITING_INTERVALS_MAX: Final = 16
 
 
@@ -309,7 +310,7 @@ class ReapRounds(Task):
                 records.due.remove(RETIRE, 0, row.key)
             if stored and self._kind_allows_reaping(row.key, stored[record_offset(stored) :]):
                 keys.append(row.key)
-            elif stored:
+            elif stored and not (queue == REAP and records.postpone_reaping(row.key, stored)):
                 waiting += 1
             if len(keys) >= most or size >= BYTES_MAX:
                 break

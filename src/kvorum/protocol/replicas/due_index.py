@@ -38,6 +38,7 @@ from xxhash import xxh3_128_digest
 
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import BEYOND_DUE, KEY_DUE, SPACE_DUE
+from kvorum.storage.engine import SCAN_BYTES
 from kvorum.storage.store import Store
 
 # The queues. Their numbers are stored.
@@ -56,6 +57,7 @@ QUEUES: Final = 7
 FORMAT: Final = b"\1"
 # A longer engine key continues in the row's value, because engines limit the length of keys.
 INLINE_KEY_BYTES: Final = 256
+PEEKED_ROWS: Final = 2  # The number of rows at the start of a queue that are read even if not due.
 _EMPTY_VALUE: Final = b"\1\0\0"
 _row_head: Final = Struct(">cHBQ")  # The key space, the partition, the queue and the due time.
 _pack_head: Final = _row_head.pack
@@ -183,6 +185,33 @@ class DueIndex:
             if queue == REAP and not self.reap_counts.get(partition, 0) > len(rows) == most:
                 self.reap_counts[partition] = len(rows)
         return rows
+
+    def read_due(
+        self, queue: int, partition: int, most: int, after: bytes, by: int
+    ) -> tuple[list[DueRow], bool]:
+        """Return the next rows that are due at the time ``by``, and whether more may follow.
+
+        Unlike ``read``, this reads hardly any rows that are not due. Raises ``EngineFailed``.
+        """
+        rows: list[DueRow] = []
+        if not after:
+            # These rows also show where the queue begins, and so when it must be read again.
+            first = self.read(queue, partition, PEEKED_ROWS)
+            rows = [row for row in first if row.at <= by]
+            if len(rows) < PEEKED_ROWS:
+                return rows, _may_be_cut_short(rows)
+            after = rows[-1].position
+        start = self.bounds(queue, partition, after)[0]
+        end = _position(queue, partition, by + 1, b"")
+        if start < end and len(rows) < most:
+            found = self._store.scan(start, end, most - len(rows))
+            rows += [DueRow(position, value) for position, value in found]
+        return rows, len(rows) >= most or _may_be_cut_short(rows)
+
+
+def _may_be_cut_short(rows: list[DueRow]) -> bool:
+    """Return whether the scan of these rows may have ended at its limit of bytes."""
+    return 2 * sum([len(row.key) + len(row.data) for row in rows]) > SCAN_BYTES
 
 
 def _position(queue: int, partition: int, at: int, key: bytes) -> bytes:

@@ -13,6 +13,10 @@ a row is due, the record is read again, and the row is moved or removed only if 
 need the work now. In an atomic table, followers therefore keep their rows until they have applied
 the leader's delete, and they start an election if there is no leader.
 
+The exception is a tombstone of an atomic table, which cannot be reaped before its Raft log has been
+compacted. Its row waits in the ``EXAMINE`` queue until that is expected (``TableKind.reap_time``),
+because reap rounds would read it again and again.
+
 The scrub restores and reports a missing row. It can prove the absence only if the whole queue
 begins after the record's due time, whereas the simulator compares all rows with all records. A node
 rebuilds the rows from its records after an earlier release has run, after it has found a damaged
@@ -152,16 +156,16 @@ class DueWork(Task):
         bounds = self._index.bounds(passes.queue, partition, after)
         if after and not Scanner(store, *bounds).prefetch():
             return most
-        read = self._index.read(passes.queue, partition, most if after else FIRST_ROWS, after)
+        wanted = most if after else FIRST_ROWS
         wall = self._clocks.wall
-        rows = [row for row in read if row.at <= wall]
+        rows, has_more = self._index.read_due(passes.queue, partition, wanted, after, wall)
         if sum(not store.buffer.prefetch(row.key, None, now) for row in rows):
             passes.waiting += 1
             return len(rows)
         del passes.ready[partition]
         if rows:
             passes.running.add(partition)
-            last = rows[-1].position if len(rows) == len(read) else None
+            last = rows[-1].position if has_more else None
             passes.handler(partition, rows, partial(self._on_handled, passes, partition, last))
         return len(rows)
 
@@ -182,7 +186,9 @@ class DueWork(Task):
             if stored and self._shared.ring.remote_entries:
                 stored = records.drop_data(row.key, stored)
             if stored is not None:
-                records.notify(row.key)  # A value may have expired.
+                # A value may have expired. Atomic tables report that when they delete the value.
+                if self._shared.kind_of(row.key) is None:
+                    records.notify(row.key)
                 records.schedule(row.key, stored)
         self._latest_wall = max(self._latest_wall, rows[-1].at)
         done(True)

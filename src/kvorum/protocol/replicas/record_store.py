@@ -295,7 +295,7 @@ class RecordStore:
                 return
             if held_queue not in (NOT_DUE, REAP):
                 self.due.remove(held_queue, held_at, key)
-        self._add_row(queue, at, key, stored)
+        self._add_row(queue, at, key, stored, True)
 
     def schedule(self, key: bytes, stored: bytes) -> None:
         """Add the row for a record's due time, if it has one."""
@@ -303,7 +303,31 @@ class RecordStore:
         if queue != NOT_DUE:
             self._add_row(queue, at, key, stored)
 
-    def _add_row(self, queue: int, at: int, key: bytes, stored: bytes) -> None:
+    def postpone_reaping(self, key: bytes, stored: bytes) -> bool:
+        """Move a tombstone out of the ``REAP`` queue if it is known how long it must wait."""
+        at = self._reap_time(key, stored, False)
+        if at:
+            self.due.add(EXAMINE, at, key)
+            self.due.remove(REAP, 0, key)
+        return at != 0
+
+    def _reap_time(self, key: bytes, stored: bytes, is_new: bool) -> int:
+        offset = record_offset(stored)
+        kind = self._shared.kind_of(key) if record_flags(stored, offset) & LWW else None
+        if kind is None or not (wall := self._clocks.wall):
+            return 0
+        return kind.reap_time(key, stored[offset:], wall, is_new)
+
+    def examined_by(self, key: bytes, queue: int, wall: int) -> int:
+        """Return the latest time of an ``EXAMINE`` row that can stand in for a row in ``queue``."""
+        kind = self._shared.kind_of(key) if queue == REAP else None
+        return max(wall + EXAMINE_AGAIN_US, 0 if kind is None else kind.latest_reap_time(wall))
+
+    def _add_row(
+        self, queue: int, at: int, key: bytes, stored: bytes, is_new: bool = False
+    ) -> None:
+        if queue == REAP and (reap_at := self._reap_time(key, stored, is_new)):
+            queue, at = EXAMINE, reap_at
         self.due.add(queue, at, key)
         if queue == REAP and self._shared.ring.remote_entries:
             offset, skew = record_offset(stored), self._max_clock_skew
@@ -345,7 +369,9 @@ class RecordStore:
                 continue
             if not due.has(REAP, 0, key):
                 # The row may only be on its way from the ``EXAMINE`` queue.
-                missing += not due.may_be_due(EXAMINE, partition, wall + EXAMINE_AGAIN_US)
+                missing += not due.may_be_due(
+                    EXAMINE, partition, self.examined_by(key, queue, wall)
+                )
                 self._add_row(queue, at, key, stored)
         return missing
 

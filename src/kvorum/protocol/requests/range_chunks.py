@@ -28,7 +28,7 @@ from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.liveness import is_live, live_until
 from kvorum.model.records.stored_record import record_of, record_offset
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.replicas.dead_ranges import DeadRanges
+from kvorum.protocol.replicas.dead_ranges import DeadRanges, DeadRun
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import READ_BYTES, ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_scanner import TableScanner
@@ -42,12 +42,15 @@ CHUNKS_PER_ITERATION_MAX: Final = 4
 HASH_BYTES: Final = 8
 # A search for live records reads at most this many chunks in one event loop iteration.
 SEARCH_CHUNKS_MAX: Final = 8
+# For each dead record that such a search has met, its next chunk has this many additional rows. A
+# poll of a queue thus passes the last job's tombstone without reading a whole chunk of jobs.
+ROWS_PER_DEAD_RECORD: Final = 3
 
 
 class RangeChunk:
     """The records that one node has in a part of a range."""
 
-    __slots__ = ("damaged", "dead_count", "end", "start", "stored_records")
+    __slots__ = ("damaged", "end", "start", "stored_records")
 
     def __init__(
         self, start: bytes, end: bytes, stored_records: dict[bytes, bytes], damaged: bool = False
@@ -58,7 +61,6 @@ class RangeChunk:
         # Stored records by engine key, in the order in which they were read.
         self.stored_records = stored_records
         self.damaged = damaged  # Whether the range also contains records that cannot be read.
-        self.dead_count = 0  # The number of records that ``read_live`` has read and left out.
 
     def hashes(self) -> bytes:
         """Return the concatenated hashes of the records."""
@@ -66,6 +68,46 @@ class RangeChunk:
             entry_hash(key, copy).to_bytes(HASH_BYTES, "little")
             for key, copy in self.stored_records.items()
         )
+
+
+class LiveChunk(RangeChunk):
+    """A chunk that has only the live records of one table."""
+
+    __slots__ = ("dead_count", "dead_runs", "is_recalled", "parts")
+
+    def __init__(self, start: bytes, end: bytes) -> None:
+        super().__init__(start, end, {})
+        self.dead_count = 0  # The number of records that were read and left out.
+        self.dead_runs: list[DeadRun] = []
+        # The bounds of what remains of the chunk without the dead ranges that were skipped.
+        self.parts: list[tuple[bytes, bytes]] = []
+        # Whether the chunk repeats another read's unconfirmed result, and nothing was read for it.
+        self.is_recalled = False
+
+    def add_part(self, low: bytes, high: bytes) -> None:
+        if self.parts and (self.parts[-1][1] == low or self.parts[-1][0] == high):
+            last_low, last_high = self.parts.pop()
+            low, high = min(low, last_low), max(high, last_high)
+        if low < high:
+            self.parts.append((low, high))
+
+    def add_dead_start(self, table_id: bytes, chunk: RangeChunk, reverse: bool, wall: int) -> None:
+        """Add the dead records with which ``chunk`` begins to ``dead_runs``."""
+        last, count, since = b"", 0, 0
+        for key, stored in chunk.stored_records.items():
+            until = live_until(stored, record_offset(stored))
+            if until > wall:
+                break
+            last, count, since = key, count + 1, max(since, until)
+        if not count:
+            return
+        low, high = (last, chunk.end) if reverse else (chunk.start, last + b"\0")
+        runs = self.dead_runs
+        if runs and (runs[-1].high == low or runs[-1].low == high):
+            other = runs.pop()
+            low, high = min(low, other.low), max(high, other.high)
+            since, count = max(since, other.since), count + other.count
+        runs.append(DeadRun(table_id, low, high, since, count))
 
 
 class ChunkReader:
@@ -79,6 +121,7 @@ class ChunkReader:
         "_served",
         "_store",
         "_table_stats",
+        "confirmed_ranges",
         "dead_ranges",
     )
 
@@ -87,6 +130,8 @@ class ChunkReader:
         self._store = store
         self._table_stats = records.table_stats
         self.dead_ranges = DeadRanges(records)
+        # The dead ranges that do not rest on this node's disk alone.
+        self.confirmed_ranges = DeadRanges(records)
         self._forward = Scanner(store)
         self._backward = Scanner(store, reverse=True)
         # The start time of the event loop iteration to which the count in ``_served`` applies.
@@ -124,27 +169,67 @@ class ChunkReader:
 
     def read_live(
         self, table_id: bytes, start: bytes, end: bytes, reverse: bool, wall: int, most: int
-    ) -> RangeChunk:
+    ) -> LiveChunk:
         """Read about ``most`` of a table's next records that are live at the time ``wall``.
 
         The result may be empty although more records follow. Raises ``EngineFailed``.
         """
-        result = RangeChunk(start, end, {})
+        chunk = self._read_between(self.dead_ranges, table_id, start, end, reverse, wall, most)
+        for run in chunk.dead_runs:
+            self.dead_ranges.add(run)
+        return chunk
+
+    def read_for_check(
+        self, table_id: bytes, start: bytes, end: bytes, reverse: bool, wall: int, most: int
+    ) -> LiveChunk:
+        """Like ``read_live``, but skip only confirmed ranges, and remember nothing.
+
+        The caller must have the result's ``parts`` confirmed. They contain few enough records for
+        another replica to read them in one step.
+        """
+        ranges = self.confirmed_ranges
+        low, high = ranges.skip(table_id, start, end, reverse, wall)
+        rest_low, rest_high = ranges.skip_proposed(table_id, low, high, reverse, wall, ROWS_MAX)
+        if rest_low == low and rest_high == high:
+            return self._read_between(ranges, table_id, start, end, reverse, wall, most)
+        # Another request has just read these tombstones. If each of a queue's consumers read them
+        # again, a new leader would have that many times the work.
+        chunk = LiveChunk(rest_high, end) if reverse else LiveChunk(start, rest_low)
+        chunk.parts.append((rest_high, high) if reverse else (low, rest_low))
+        chunk.is_recalled = True
+        return chunk
+
+    def _read_between(
+        self,
+        skipped: DeadRanges,
+        table_id: bytes,
+        start: bytes,
+        end: bytes,
+        reverse: bool,
+        wall: int,
+        most: int,
+    ) -> LiveChunk:
+        """Read the next live records that are outside the ranges in ``skipped``."""
+        result = LiveChunk(start, end)
         live, size = result.stored_records, 0
         bytes_max = READ_BYTES * max(1, most // ROWS_MAX)
         is_one_key = reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]
+        # If the store is cold, only the first ``ROWS_MAX`` consecutive rows have been prefetched.
+        is_cold, rows_max = self._store.buffer.is_cold, ROWS_MAX
         for _ in range(SEARCH_CHUNKS_MAX):
-            start, end = self.dead_ranges.skip(table_id, start, end, reverse, wall)
+            low, high = skipped.skip(table_id, start, end, reverse, wall)
+            if is_cold and result.parts and (low != start or high != end):
+                break
+            start, end = low, high
             if start >= end:
                 break
             if is_one_key:
-                wanted = min(most - len(live), ROWS_MAX)
-                chunk = self.read(
-                    start, end, reverse, False, ROWS_MAX if result.dead_count else wanted
-                )
+                wanted = most - len(live) + ROWS_PER_DEAD_RECORD * result.dead_count
+                chunk = self.read(start, end, reverse, False, min(wanted, rows_max))
             else:
                 chunk = self.read_table(table_id, start, end)
             start, end = (start, chunk.start) if reverse else (chunk.end, end)
+            result.add_part(chunk.start, chunk.end)
             result.damaged = chunk.damaged
             for key, stored in chunk.stored_records.items():
                 size += len(stored)
@@ -155,9 +240,10 @@ class ChunkReader:
             if chunk.damaged or not (is_one_key or result.dead_count):
                 break
             if result.dead_count:
-                self._remember_dead_start(table_id, chunk, reverse, wall)
-            # If the store is cold, only the first chunk has been prefetched.
-            if len(live) >= most or size > bytes_max or self._store.buffer.is_cold:
+                result.add_dead_start(table_id, chunk, reverse, wall)
+            if is_cold:
+                rows_max -= len(chunk.stored_records) if is_one_key else rows_max
+            if len(live) >= most or size > bytes_max or rows_max <= 0:
                 break
         if reverse:
             result.start = end
@@ -165,25 +251,12 @@ class ChunkReader:
             result.end = start
         return result
 
-    def _remember_dead_start(
-        self, table_id: bytes, chunk: RangeChunk, reverse: bool, wall: int
-    ) -> None:
-        """Remember the dead records with which a chunk begins."""
-        last, count, since = b"", 0, 0
-        for key, stored in chunk.stored_records.items():
-            until = live_until(stored, record_offset(stored))
-            if until > wall:
-                break
-            last, count, since = key, count + 1, max(since, until)
-        if count:
-            low, high = (last, chunk.end) if reverse else (chunk.start, last + b"\0")
-            self.dead_ranges.add(table_id, low, high, since, count)
-
     def probe(self, start: bytes, end: bytes, reverse: bool, hinted: bool, wall: int) -> RangeChunk:
         """Return the bounds of the next part of a range that has no live record.
 
         The part may be empty. Raises ``EngineFailed``.
         """
+        chunk: RangeChunk
         if hinted:
             chunk = self.read(start, end, reverse, True)
         else:
@@ -196,15 +269,14 @@ class ChunkReader:
     def prefetch(self, start: bytes, end: bytes, reverse: bool, wait: Wait, wall: int = 0) -> bool:
         """Return whether ``read`` can run now. If not, add the read in a thread to ``wait``.
 
-        With ``wall``, this prepares for ``read_live`` or ``probe`` instead.
+        With ``wall``, this prepares for ``probe`` instead.
         """
         if wall:
             start, end = self.dead_ranges.skip(table_id_of(start), start, end, reverse, wall)
         return Scanner(self._store, start, end, reverse).prefetch(ROWS_MAX, wait)
 
     def prefetch_table(self, table_id: bytes, start: bytes, end: bytes, wait: Wait) -> bool:
-        """Like ``prefetch``, for ``read_live`` across partition keys."""
-        start, end = self.dead_ranges.skip(table_id, start, end, False, self._env.wall)
+        """Like ``prefetch``, for ``read_table``."""
         walk = TableScanner(self._store, self._table_stats, table_id, start, end)
         return walk.prefetch(ROWS_MAX, wait)
 

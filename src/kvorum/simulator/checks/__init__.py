@@ -7,6 +7,7 @@ Besides the survival of acknowledged writes, they check the following:
 - No write replaces or hides a write that began after the first one was acknowledged.
   ``write_order.py`` judges this by calls and results alone.
 - Every record that needs work at some time has its row in the due index.
+- A range that Raft leaders skip without a check contains no live record, even on a damaged disk.
 - A refused write is never stored, in any kind of table.
 - Each node's request counters match the responses that it sent to clients.
 - With several regions, every write that is older than the reported replication lag is in the other

@@ -10,7 +10,7 @@ from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.stored_record import partition_key_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.due_index import EXAMINE, QUEUES, REAP, DueRow
-from kvorum.protocol.replicas.record_store import EXAMINE_AGAIN_US, NOT_DUE
+from kvorum.protocol.replicas.record_store import NOT_DUE
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 
 
@@ -27,11 +27,11 @@ def missing_rows(node: Core) -> Iterator[str]:
             for position, value in _scan(node, *index.bounds(queue, partition, b"")):
                 row = DueRow(position, value)
                 earliest.setdefault((queue, row.key), row.at)
-    soon = node.env.wall + EXAMINE_AGAIN_US
     for key, stored in _scan(node, SPACE_RECORDS, SPACE_HINTS):
         queue, at = node.records.due_at(key, stored)
         # Also accept a row in ``REAP``, or one that is due soon in ``EXAMINE``, because processing
-        # that row reschedules the record.
+        # that row reschedules the record. A tombstone also waits there for its log's compaction.
+        soon = node.records.examined_by(key, queue, node.env.wall)
         accepted = ((queue, at), (EXAMINE, soon), (REAP, 0))
         if queue != NOT_DUE and all(earliest.get((one, key), NEVER) > by for one, by in accepted):
             yield f"{node.name} has no row for {partition_key_of(stored)!r} in queue {queue}"

@@ -18,6 +18,7 @@ from kvorum.model.records.record import LWW, Value, order_of, record_flags, spli
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
 from kvorum.protocol.replicas.partition_state import ReplicaRole
+from kvorum.simulator.checks.dead_ranges import DeadRangeChecker
 from kvorum.simulator.checks.hint_bounds import check_hint_bounds
 from kvorum.simulator.checks.key_history import (
     REFUSED,
@@ -55,6 +56,7 @@ class History(OutcomeObserver):
         # generation (the round's number).
         self._generation_entered_at: dict[bytes, int] = {}
         self._laws = MergeLaws(world)
+        self._dead_ranges = DeadRangeChecker()
         self.order = WriteOrderChecker(world)
         # The hints that were delivered, by fallback node and key. Each item has the receiving owner
         # (None if no owner is known to have the record durably), the record, and the time of
@@ -73,6 +75,7 @@ class History(OutcomeObserver):
             self._world.crowded = True
         check_memory_bounds(process, overlay_before)
         check_not_stuck(process)
+        self._dead_ranges.on_turn(process, overlay_before)
 
     @override
     def on_generations_adopted(self, process: "Process") -> None:
@@ -100,6 +103,7 @@ class History(OutcomeObserver):
     def watch(self, process: "Process") -> None:
         """Intercept all writes and deletes in the store of this process from now on."""
         super().watch(process)
+        self._dead_ranges.watch(process)
         store = process.store
         put, delete = store.put, store.delete
         atomic, follow = self._world.atomic, self._world.follow

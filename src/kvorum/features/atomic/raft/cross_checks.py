@@ -12,6 +12,10 @@ stops (``protocol/health/repair.py``), and an intact leader continues without th
 When the damaged node starts again, it discards the entries that it may have computed from the wrong
 records (``RaftGroups.on_wrong_records``).
 
+A scan has a check for each part of its range that was really read. The tombstones between these
+parts were confirmed by earlier checks (``protocol/replicas/dead_ranges.py``), so a follower never
+has to read more than the leader did.
+
 A check has these little-endian fields. For a single key, the end and what follows are empty.
 
     u16 start length | u16 end length | u64 versions | start | end | table id | u64 time
@@ -33,7 +37,8 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.record import HAS_TOMBSTONE, record_flags
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.core import Core
-from kvorum.protocol.requests.range_chunks import RangeChunk
+from kvorum.protocol.replicas.dead_ranges import DeadRun
+from kvorum.protocol.requests.range_chunks import LiveChunk, RangeChunk
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.framing import FrameInvalid
 
@@ -60,8 +65,9 @@ def _version_of(stored: bytes | None) -> int:
     return 0 if record_flags(stored, offset) & HAS_TOMBSTONE else index_of(stored, offset)
 
 
-def _versions_in(chunk: RangeChunk) -> int:
-    return sum([_version_of(stored) for stored in chunk.stored_records.values()])
+def _versions_in(chunk: RangeChunk, low: bytes, high: bytes) -> int:
+    records = chunk.stored_records
+    return sum([_version_of(stored) for key, stored in records.items() if low <= key < high])
 
 
 def _encode(start: bytes, end: bytes, versions: int) -> bytes:
@@ -125,15 +131,29 @@ class CrossChecks:
             return b""
         return _encode(key, b"", _version_of(stored))
 
-    def of_chunk(self, table_id: bytes, chunk: RangeChunk, wall: int, first_scan: int) -> bytes:
-        """Return the check for a result of ``read_live``, or ``b""`` if it needs none.
+    def of_chunk(self, table_id: bytes, chunk: LiveChunk, wall: int, first_scan: int) -> bytes:
+        """Return the checks for a result of ``read_for_check``, or ``b""`` if it needs none.
 
         ``first_scan`` is the length that ``WriteBuffer.read_scans`` had before the read.
         """
-        if chunk.start >= chunk.end or self._core.read_checks.proves_scans(first_scan):
+        if not chunk.is_recalled and self._core.read_checks.proves_scans(first_scan):
+            for run in chunk.dead_runs:
+                self._core.replica.chunks.confirmed_ranges.add(run)
             return b""
-        head = _encode(chunk.start, chunk.end, _versions_in(chunk))
-        return head + table_id + wall.to_bytes(8, "little")
+        tail = table_id + wall.to_bytes(8, "little")
+        return b"".join(
+            [_encode(low, high, _versions_in(chunk, low, high)) + tail for low, high in chunk.parts]
+        )
+
+    def propose(self, dead_runs: list[DeadRun]) -> None:
+        """Note that a check for these tombstones has been opened."""
+        for run in dead_runs:
+            self._core.replica.chunks.confirmed_ranges.propose(run)
+
+    def resolve(self, dead_runs: list[DeadRun], is_confirmed: bool) -> None:
+        """Note that the check has ended. If a follower has confirmed it, scans skip the runs."""
+        for run in dead_runs:
+            self._core.replica.chunks.confirmed_ranges.resolve(run, is_confirmed)
 
     def compare(self, data: bytes) -> Comparison:
         """Compare concatenated checks with the local records. Raises ``FrameInvalid``."""
@@ -163,13 +183,14 @@ class CrossChecks:
                 return None
             if chunk.damaged:
                 return None
-            versions += _versions_in(chunk)
+            versions += _versions_in(chunk, start, end)
             start = chunk.end
             if start >= end:
                 return versions
         return None
 
-    def scrub(self, check: bytes, on_done: Callable[[], None] | None) -> None:
-        """Verify the local records that a check covers."""
-        start, end = bounds_of(check)
+    def scrub(self, checks: bytes, on_done: Callable[[], None] | None) -> None:
+        """Verify the local records that the checks of one read cover."""
+        bounds = [bounds_of(check) for check in split_checks(checks)]
+        start, end = min(bounds)[0], max(bounds)[1]
         self._core.scrub.verify(start, end or start + b"\0", on_done)

@@ -27,6 +27,9 @@ is not enough, because another node may have become the leader unnoticed. Such a
 until a majority has acknowledged a heartbeat that was sent after the request arrived. This does not
 rely on clocks. One round of heartbeats serves all requests of an event loop iteration. It goes to
 the fastest owners that make a majority, and to the others only if one of them is late.
+
+A response that waits only for the check of its own read (``cross_checks.py``) lets later responses
+pass. Their requests have already been run in order, and none of them relies on that check.
 """
 
 from abc import ABC, abstractmethod
@@ -67,6 +70,7 @@ from kvorum.model.latency_estimator import HEDGE_MIN_US
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.overrides import override
 from kvorum.protocol.durability_queue import AwaitsDisk
+from kvorum.protocol.replicas.dead_ranges import DeadRun
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.thresholds import APPEND_BYTES_MAX
 from kvorum.wire.batch_client import ReplyHandler, pack_append_entries
@@ -815,11 +819,7 @@ class RaftLeader:
     def resend(self) -> bool:
         """Resend overdue heartbeats and missing entries. Return whether any work remains."""
         now, last = self.groups.env.now, self.log.last_index
-        if (
-            self.pending
-            and self.pending[0].read_seq > self.confirmed_read_seq
-            and now - self._heartbeat_at >= HEARTBEAT_ALL_AFTER_US
-        ):
+        if now - self._heartbeat_at >= HEARTBEAT_ALL_AFTER_US and self._awaits_heartbeat():
             self.send_heartbeats(
                 [follower for follower in self.followers if follower.read_seq < self.read_seq]
             )
@@ -838,6 +838,15 @@ class RaftLeader:
         # Followers that are waiting for a retry do not count as remaining work. Sending to them
         # resumes when they reconnect, or at the next periodic check of the Raft logs.
         return has_checks or len(self.pending) > 0 or any(not follower.paused for follower in due)
+
+    def _awaits_heartbeat(self) -> bool:
+        """Return whether the next response to be sent needs a heartbeat's acknowledgment."""
+        for request in self.pending:
+            if request.read_seq > self.confirmed_read_seq:
+                return True
+            if request.check is None or not request.check.is_open:
+                break
+        return False
 
     def _may_send_more(self, follower: FollowerProgress, now: int) -> bool:
         if follower.flow is Flow.PROBING:
@@ -910,14 +919,23 @@ class RaftLeader:
 
     # Committing entries and confirming reads (sections 5.4.2 and 8).
 
-    def wait_for_commit(self, request: PendingRequest, written: bool, check: bytes = b"") -> None:
+    def wait_for_commit(
+        self,
+        request: PendingRequest,
+        written: bool,
+        check: bytes = b"",
+        dead_runs: list[DeadRun] | None = None,
+    ) -> None:
         """Queue a request until the entry that is now last in the log has been committed.
 
         If the request has appended no entry (``written`` is false), it also waits until a majority
         has acknowledged a heartbeat, and until its ``check`` has been confirmed.
+        ``dead_runs`` are the tombstones that the check covers.
         """
         request.log_index = self.log.last_index
         request.check = self._open_check(check, NO_ENTRY) if check else None
+        if dead_runs and request.check is not None:
+            self.checks.attach(request.check, dead_runs)
         if not written:
             request.read_seq = self.confirm_leadership(request.check)
         if self.role is not Role.LEADER:
@@ -944,15 +962,16 @@ class RaftLeader:
             self._commit(last_index)
         if self.confirmed_read_seq < self.read_seq:
             self._update_confirmed_read_seq()
-        pending = self.pending
-        while pending and self.role is Role.LEADER:
-            request = pending[0]
+        pending, passed = self.pending, 0
+        while passed < len(pending) and self.role is Role.LEADER:
+            request = pending[passed]
             if request.log_index > self.commit_index or request.read_seq > self.confirmed_read_seq:
                 return
             if request.check is not None and request.check.is_open:
-                return
-            pending.popleft()
-            request.on_committed(self)
+                passed += 1
+            else:
+                del pending[passed]
+                request.on_committed(self)
         if self._has_nothing_to_resend:
             self.groups.active_leaders.pop(log.partition, None)
 
@@ -1025,6 +1044,7 @@ class RaftLeader:
 
     def release_pending(self) -> None:
         """Release the requests that wait for a commit, so that they go to the next leader."""
+        self.checks.abandon()
         pending, self.pending = self.pending, deque()
         for request in pending:
             request.on_leadership_lost()

@@ -28,6 +28,7 @@ replica whose disk has lost votes or acknowledged entries is non-voting until it
 (``groups.py``).
 """
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
@@ -148,6 +149,10 @@ def stored_change_bytes(state: bytes) -> int:
     tables = stored_history(state).tables.values()
     retained = int.from_bytes(state[_state.size - 8 : _state.size], "little")
     return retained + sum([table.spared_bytes for table in tables])
+
+
+def _index_of_point(point: _CompactionPoint) -> int:
+    return point.index
 
 
 class RaftLog:
@@ -642,6 +647,13 @@ class RaftLog:
     def awaits_compaction_point(self) -> bool:
         """Whether ``compact`` has yet to note the age of the newest entries."""
         return self._bytes_since_point > 0
+
+    def noted_at(self, index: int) -> int:
+        """Return when ``compact`` noted the age of an uncompacted entry, or now if it has not."""
+        points = self._compaction_points
+        if not points or points[-1].index < index:
+            return self._clock()
+        return points[bisect_left(points, index, key=_index_of_point)].created_at
 
     @property
     def oldest_put_time(self) -> int:

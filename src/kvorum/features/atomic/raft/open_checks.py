@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final
 
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
+from kvorum.protocol.replicas.dead_ranges import DeadRun
 
 NO_ENTRY: Final = 0
 # If no follower has confirmed a read within this time, the leader verifies the read itself.
@@ -14,7 +15,10 @@ SCRUB_AFTER_US: Final = 300_000
 class Check:
     """One read that needs a confirmation."""
 
-    __slots__ = ("asked", "created_at", "encoded", "index", "is_late", "is_open", "is_scrubbing")
+    __slots__ = (
+        "asked", "created_at", "dead_runs", "encoded", "index", "is_late", "is_open",
+        "is_scrubbing",
+    )  # fmt: skip
 
     def __init__(self, encoded: bytes, index: int, created_at: int) -> None:
         self.encoded = encoded
@@ -24,6 +28,8 @@ class Check:
         self.asked = 0  # Bit mask of the followers that were asked first.
         self.is_late = False  # Whether the check has been sent to all followers.
         self.is_scrubbing = False
+        # The tombstones that later scans may skip once a follower has confirmed this read.
+        self.dead_runs: list[DeadRun] | None = None
 
 
 class OpenChecks:
@@ -45,7 +51,24 @@ class OpenChecks:
             self.of_entries[index] = check
         return check
 
+    def attach(self, check: Check, dead_runs: list[DeadRun]) -> None:
+        """Let the check of a scan decide whether later scans may skip its tombstones."""
+        check.dead_runs = dead_runs
+        self._cross_checks.propose(dead_runs)
+
+    def _resolve_runs(self, check: Check, is_confirmed: bool) -> None:
+        if check.dead_runs is not None:
+            self._cross_checks.resolve(check.dead_runs, is_confirmed)
+            check.dead_runs = None
+
+    def abandon(self) -> None:
+        """Withdraw the proposed dead ranges, because the leader has stepped down."""
+        for check in self.of_responses:
+            self._resolve_runs(check, False)
+
     def close(self, check: Check) -> None:
+        """Close a check that has been confirmed."""
+        self._resolve_runs(check, True)
         check.is_open = False
         if check.index == NO_ENTRY:
             self.of_responses.pop(check, None)
@@ -82,6 +105,9 @@ class OpenChecks:
             self._cross_checks.scrub(check.encoded, partial(self._finish_scrub, check, on_closed))
 
     def _finish_scrub(self, check: Check, on_closed: Callable[[], None]) -> None:
+        # A scrub also ends if it had no leaf to compare with, or if a damaged node must continue.
+        # That is not enough to exempt the range from all later checks.
+        self._resolve_runs(check, False)
         self.close(check)
         on_closed()
 
