@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvorum.dynamodb.vectors.numpy_scoring import NumpyScorer
 from kvorum.dynamodb.vectors.scoring import COSINE, DOT_PRODUCT, EUCLIDEAN, Scorer, rounded
-from kvorum.dynamodb.vectors.vector_set import Row, VectorSet
+from kvorum.dynamodb.vectors.vector_set import VectorSet
 
 DISTANCES = (COSINE, DOT_PRODUCT, EUCLIDEAN)
 COMPONENTS = st.floats(width=32, allow_nan=False, allow_infinity=False) | st.sampled_from([0, 1])
@@ -25,7 +25,7 @@ def select(kind, distance, query, vectors, count):
     rows, scorer = VectorSet(len(query)), kind(pack(query), distance, count)
     rows._block_rows = 7
     for number, vector in enumerate(vectors):
-        rows.add(Row(number.to_bytes(2), b"", b""), pack(vector))
+        rows.add((number.to_bytes(2), b"", b""), pack(vector))
     for block in rows.blocks:
         list(scorer.add(block, range(len(block.rows))))
     return [(rank, int.from_bytes(key)) for rank, key, _ in scorer.best]

@@ -2,12 +2,16 @@
 
 Searches of different keys take turns, and only one short step runs in each iteration of the event
 loop. Other requests are therefore delayed by one step at most, however many searches are running.
+
+In a cluster, searches also pause after each millisecond of work, as background tasks do. A process
+that never sleeps keeps its core for a whole time slice of the operating system, for which the other
+nodes of the machine would have to wait at each hop of their requests.
 """
 
 from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.vectors.cache import VectorCache
@@ -15,7 +19,7 @@ from kvorum.dynamodb.vectors.replica_search import Declined, Prefetch, ReplicaSe
 from kvorum.dynamodb.vectors.requirements import (
     NEEDS_NUMPY,
     SEARCH_TIMEOUTS,
-    may_score_without_numpy,
+    is_single_node,
 )
 from kvorum.dynamodb.vectors.scoring import Scorer
 from kvorum.features.atomic.feature import AtomicTables
@@ -24,6 +28,9 @@ from kvorum.protocol.internal_errors import contain
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.messages.vectors import VectorQuery, VectorResponse
+
+WORK_SECONDS: Final = 0.001
+PAUSE_SECONDS: Final = 0.001
 
 
 class _Job(NamedTuple):
@@ -52,6 +59,7 @@ class VectorOwner:
         self._jobs: dict[bytes, deque[_Job]] = {}
         self._ready: deque[bytes] = deque()  # The prefixes whose first search can take a step.
         self._is_step_due = False
+        self._worked_seconds = 0.0  # Since the last pause.
         # None until NumPy has been imported, which takes too long for the event loop.
         self._scorer: type[Scorer] | None = None
         runtime.in_thread(_best_scorer, self._on_imported)
@@ -66,7 +74,7 @@ class VectorOwner:
     def _steps(self, query: VectorQuery, at: int) -> Generator[Prefetch, None, VectorResponse]:
         node, scorer = self._node, self._scorer
         assert scorer is not None
-        if scorer is Scorer and not may_score_without_numpy(node):
+        if scorer is Scorer and not is_single_node(node):
             return VectorResponse(query.query_id, [], refusal=NEEDS_NUMPY)
         if node.env.now - at > SEARCH_TIMEOUTS * node.config.request_timeout_ms * 1000:
             raise Declined("is busy with other searches")
@@ -101,14 +109,19 @@ class VectorOwner:
     def _schedule_step(self) -> None:
         if self._ready and self._scorer is not None and not self._is_step_due:
             self._is_step_due = True
-            self._runtime.call_later(0, self._step)
+            pause = 0.0
+            if self._worked_seconds >= WORK_SECONDS and not is_single_node(self._node):
+                pause, self._worked_seconds = PAUSE_SECONDS, 0.0
+            self._runtime.call_later(pause, self._step)
 
     def _step(self) -> None:
         self._is_step_due = False
         prefix = self._ready.popleft()
         jobs = self._jobs[prefix]
         wait = Wait(partial(self._on_ready, prefix))
+        began = self._runtime.stopwatch()
         response = self._advance(jobs[0], wait)
+        self._worked_seconds += self._runtime.stopwatch() - began
         if response is not None:
             jobs.popleft().respond(response)
         if not jobs:

@@ -22,7 +22,7 @@ from kvorum.dynamodb.store.vector_entries import FLOAT_BYTES
 from kvorum.dynamodb.vectors.cache import CachedSet, VectorCache
 from kvorum.dynamodb.vectors.conditions import parse_search_condition
 from kvorum.dynamodb.vectors.scoring import Scorer
-from kvorum.dynamodb.vectors.vector_set import Block, Row, VectorSet
+from kvorum.dynamodb.vectors.vector_set import Block, VectorSet
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value
@@ -132,7 +132,7 @@ class ReplicaSearch:
             vectors.discard(key[SORT_KEY_OFFSET:])
             return
         entry, width = _decode_entry(Value(record[HEAD_BYTES:]).data), vectors.vector_bytes
-        row = Row(key[SORT_KEY_OFFSET:], bytes(entry.key), entry.content[width:])
+        row = key[SORT_KEY_OFFSET:], bytes(entry.key), entry.content[width:]
         vectors.add(row, entry.content[:width])
 
     def _make_room(self, cached: CachedSet) -> Generator[Prefetch, None, None]:
@@ -161,13 +161,14 @@ class ReplicaSearch:
 
     def _eligible(self, block: Block) -> Sequence[int]:
         """Return the offsets of the rows that meet the condition, and are not to be skipped."""
-        rows = block.rows
-        offsets: Sequence[int] = range(len(rows))
-        if self._condition is not None:
-            offsets = [at for at in offsets if self._meets_condition(rows[at].filters)]
-        if skipped := self._skipped:
-            offsets = [at for at in offsets if rows[at].sort_key[:DIGEST_BYTES] not in skipped]
-        return offsets
+        if self._condition is None and not self._skipped:
+            return range(len(block.rows))
+        return [
+            offset
+            for offset, (sort_key, _, filters) in enumerate(block.rows)
+            if (self._condition is None or self._meets_condition(filters))
+            and sort_key[:DIGEST_BYTES] not in self._skipped
+        ]
 
     def _meets_condition(self, filters: bytes) -> bool:
         result = self._filter_results.get(filters)

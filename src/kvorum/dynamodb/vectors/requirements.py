@@ -16,8 +16,8 @@ NEEDS_NUMPY: Final = (
 )
 
 
-def may_score_without_numpy(core: Core) -> bool:
-    """Return whether this is a single node, for which plain Python is fast enough."""
+def is_single_node(core: Core) -> bool:
+    """Return whether the node is alone, as in development, where a search may do without NumPy."""
     return len(core.ring.topology.members) == 1
 
 
@@ -41,5 +41,5 @@ def check_cluster(core: Core) -> None:
             "A vector index cannot be created now, because this node has not reached some nodes"
             f" since it started, and does not know their release: {', '.join(unknown)}",
         )
-    if not may_score_without_numpy(core) and find_spec("numpy") is None:
+    if not is_single_node(core) and find_spec("numpy") is None:
         raise invalid(f"This node {NEEDS_NUMPY}")

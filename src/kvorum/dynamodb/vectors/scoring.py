@@ -73,7 +73,7 @@ class Scorer:
         worst = self._worst_rank
         for offset, rank in zip(offsets, ranks, strict=True):
             if rank <= worst:
-                row = block.rows[offset]
-                self.best.append((rank, row.sort_key, row.item_key))
+                sort_key, item_key, _ = block.rows[offset]
+                self.best.append((rank, sort_key, item_key))
         self.best.sort()
         del self.best[self._count :]

@@ -54,7 +54,9 @@ CANDIDATES_MAX: Final = 256
 GROWTH_FACTOR: Final = 4
 # Scoring this many bytes of cached vectors takes about as long as reading one record.
 SCORED_BYTES_PER_RECORD: Final = 64 << 10
-STEP_BYTES: Final = 8 << 10  # The search yields after it has decoded this many bytes of items.
+# The search pauses after it has decoded this many bytes of items, for the reason in ``owner.py``.
+STEP_BYTES: Final = 48 << 10
+PAUSE_SECONDS: Final = 0.001
 _NUMERALS: Final = re.compile(r"[-+.0-9eE]+")
 
 
@@ -220,7 +222,7 @@ class _Search:
                     if value is not None and digest not in self._examined:
                         if size > STEP_BYTES:
                             size = 0
-                            yield from call.pause(0)
+                            yield from call.pause(PAUSE_SECONDS)
                         size += len(value)
                         result = yield from call.compute(
                             value, partial(self._result_of, value, candidate)

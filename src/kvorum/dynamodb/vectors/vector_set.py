@@ -1,6 +1,6 @@
 """The entries of one search key or shard in memory, with their vectors packed into blocks."""
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, TypeAlias
 
 from kvorum.dynamodb.store.vector_entries import FLOAT_BYTES
 
@@ -12,13 +12,10 @@ BLOCK_ROWS_MAX: Final = 256
 ROW_OVERHEAD_BYTES: Final = 600
 SET_OVERHEAD_BYTES: Final = 4096
 
-
-class Row(NamedTuple):
-    """An index entry without its vector."""
-
-    sort_key: bytes  # Begins with the digest of the item's key.
-    item_key: bytes  # The JSON of the item's primary key.
-    filters: bytes  # The JSON of the item's inline filter attributes.
+# An index entry without its vector: its sort key, the JSON of its item's primary key, and the JSON
+# of its inline filter attributes. Unlike a class, a plain tuple of bytes is not tracked by the
+# garbage collector, whose pauses would otherwise grow with the cache.
+Row: TypeAlias = tuple[bytes, bytes, bytes]
 
 
 class Block:
@@ -48,11 +45,12 @@ class VectorSet:
 
     def add(self, row: Row, vector: bytes) -> None:
         """Add a row, unless it is present. The same sort key always has the same content."""
-        if row.sort_key in self._positions:
+        sort_key, _, _ = row
+        if sort_key in self._positions:
             return
         if len(self) % self._block_rows == 0:
             self.blocks.append(Block())
-        self._positions[row.sort_key] = len(self)
+        self._positions[sort_key] = len(self)
         self.size_bytes += self._size_of(row)
         block = self.blocks[-1]
         block.rows.append(row)
@@ -71,13 +69,14 @@ class VectorSet:
         self.size_bytes -= self._size_of(block.rows[offset])
         block.rows[offset] = last.rows[-1]
         block.vectors[offset * width : (offset + 1) * width] = last.vectors[-width:]
-        moved = last.rows.pop()
+        moved_key, _, _ = last.rows.pop()
         del last.vectors[-width:]
         block.norms = last.norms = None
-        if moved.sort_key != sort_key:
-            self._positions[moved.sort_key] = position
+        if moved_key != sort_key:
+            self._positions[moved_key] = position
         if not last.rows:
             self.blocks.pop()
 
     def _size_of(self, row: Row) -> int:
-        return self.vector_bytes + len(row.item_key) + len(row.filters) + ROW_OVERHEAD_BYTES
+        _, item_key, filters = row
+        return self.vector_bytes + len(item_key) + len(filters) + ROW_OVERHEAD_BYTES

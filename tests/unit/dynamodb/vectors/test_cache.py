@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.dynamodb.vectors import cache, vector_set
 from kvorum.dynamodb.vectors.feature import VectorSearch
-from kvorum.dynamodb.vectors.vector_set import Row, VectorSet
+from kvorum.dynamodb.vectors.vector_set import VectorSet
 from tests.support.fakes.vectors import NAME, VectorTable, item, vector_index
 
 SET_BYTES = vector_set.SET_OVERHEAD_BYTES + 10 * (vector_set.ROW_OVERHEAD_BYTES + 40)
@@ -78,7 +78,7 @@ def test_counted_size_is_not_below_the_allocated_memory(dimensions, monkeypatch)
     try:
         cached = cache.CachedSet(dimensions)
         for number in range(1400):
-            row = Row(b"%32d" % number, b'{"id":{"S":"%d"}}' % number, b'{"n":{"N":"%d"}}' % number)
+            row = (b"%32d" % number, b'{"id":{"S":"%d"}}' % number, b'{"n":{"N":"%d"}}' % number)
             cached.vectors.add(row, vector)
             cached.changed[b"%65d" % number] = None
         allocated = tracemalloc.get_traced_memory()[0]
@@ -90,11 +90,11 @@ def test_counted_size_is_not_below_the_allocated_memory(dimensions, monkeypatch)
 def test_removal_keeps_each_vector_with_its_row():
     vectors, expected = VectorSet(1), set(range(10))
     for number in (*expected, 0):
-        vectors.add(Row(bytes([number]), b"", b""), bytes([number]) * 4)
+        vectors.add((bytes([number]), b"", b""), bytes([number]) * 4)
     for number in (9, 0, 4, 4, 8, 1, 7, 2, 3, 5, 6):
         vectors.discard(bytes([number]))
         expected.discard(number)
-        keys = [row.sort_key for block in vectors.blocks for row in block.rows]
+        keys = [row[0] for block in vectors.blocks for row in block.rows]
         assert sorted(keys) == [bytes([one]) for one in sorted(expected)]
         assert b"".join(b.vectors for b in vectors.blocks) == b"".join(key * 4 for key in keys)
     assert vectors.size_bytes == vector_set.SET_OVERHEAD_BYTES
