@@ -1,4 +1,4 @@
-"""Vector indexes together with rate limits, ``--load`` and on-demand backups."""
+"""Vector indexes together with rate limits, ``--load``, on-demand backups and strict mode."""
 
 import json
 import subprocess
@@ -86,3 +86,11 @@ def test_node_starts_without_importing_the_search_or_numpy():
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert "kvorum.dynamodb.routes" in loaded
     assert not {"numpy", "kvorum.dynamodb.vectors.scoring"} & set(loaded)
+
+
+def test_strict_mode_leaves_the_results_of_searches_alone():
+    docs = VectorTable(vector_index(), node=EmulatorNode())
+    docs.node.strict()
+    for x in (1, 2):
+        docs.put("a", (x, 0))
+        assert docs.search((0, 0)) == [("a", x)]
