@@ -109,8 +109,12 @@ class HttpServer(ABC):
         """Accept the connections that wait in the listen backlog, and no further ones."""
         for server, listening in self._listening:
             for connection in stop_listening(server, listening):
-                self._backlog_tasks.append(asyncio.create_task(self._adopt(connection)))
+                task = asyncio.create_task(self._adopt(connection))
+                task.add_done_callback(lambda _: self.driver.begin())  # The shutdown waits for it.
+                self._backlog_tasks.append(task)
         self._listening = []
+        for each in self._open:
+            each.watch_unsent()
 
     async def _adopt(self, connection: socket.socket) -> None:
         # The cast is needed because kvorum's connections do not inherit from asyncio.Protocol.
@@ -134,6 +138,11 @@ class HttpServer(ABC):
             connection.queue or connection.unsent or connection.is_in_use(since)
             for connection in self._open
         )
+
+    def time_until_idle_us(self) -> int:
+        """Return for how long an earlier request keeps some connection in use, or 0."""
+        since = self.driver.env.now - IDLE_AFTER_US
+        return max((one.active_at - since for one in self._open if one.is_in_use(since)), default=0)
 
     async def close(self) -> None:
         """Close all connections. Subclasses also release their own resources here."""
@@ -161,6 +170,8 @@ class HttpServer(ABC):
             self.make_room(f"{len(self._open)} HTTP connections are open, which is the limit")
         connection.tenant = address_tenant(connection.peer_name())  # Until a request names a user.
         self._open[connection] = None
+        if self.closing:
+            connection.watch_unsent()
         if self._timeout_timer is None:
             self._timeout_timer = self.driver.loop.call_later(
                 TIMEOUT_CHECK_SECONDS, self._check_timeouts

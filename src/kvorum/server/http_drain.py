@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from kvorum.protocol.connections.inbound import STOP_POLL_US
-
 if TYPE_CHECKING:
     from kvorum.http.server import HttpServer
     from kvorum.server.process import RunningNode
@@ -39,14 +37,19 @@ async def drain_http(node: "RunningNode", servers: Sequence["HttpServer"]) -> No
         await asyncio.sleep(seconds)
     for port in ports:
         port.stop_listening()
-    for _ in range(IN_TRANSIT_US // STOP_POLL_US):
-        driver.begin()
-        if not any(port.busy for port in ports):
-            break
-        await asyncio.sleep(STOP_POLL_US / 1_000_000)
     driver.begin()
+    deadline = driver.env.now + IN_TRANSIT_US
+    while any(port.busy for port in ports) and driver.env.now < deadline:
+        timeout_us = time_until_idle_us(ports, deadline - driver.env.now)
+        await driver.waits.until(lambda: not any(port.busy for port in ports), timeout_us / 1e6)
+        driver.begin()
     for port in ports:
         port.close_idle()
+
+
+def time_until_idle_us(ports: Sequence["HttpServer"], at_most_us: int) -> int:
+    """Return when to look at the ports again, because no event says that a client has gone idle."""
+    return min([at_most_us, *(left for port in ports if (left := port.time_until_idle_us()))])
 
 
 def is_behind_load_balancer(node: "RunningNode", ports: Sequence["HttpServer"]) -> bool:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from kvorum.counters import OperationCounts, bucket_of
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.node import Node
+from kvorum.server.condition_waits import ConditionWaits
 from kvorum.server.disk.flush_threads import FlushThreads
 from kvorum.server.disk.read_threads import ReadThreads
 from kvorum.server.environment import ServerEnvironment
@@ -52,6 +53,7 @@ class NodeDriver:
         self._timers: list[tuple[int, TimerHandle]] = []
         self._has_postponed_timers = False
         self._is_stopped = False
+        self.waits = ConditionWaits()
         self._last_refusal = ""  # The text that was logged last, so that it is not repeated.
         # The number of damaged records that have been reported in the log so far.
         self._quarantines = 0
@@ -65,6 +67,8 @@ class NodeDriver:
         self._gap_max_us = node.config.probe_interval_ms * 1000 + STALL_US
         self.resumed_at = 0  # When the last such stall ended, or 0.
         self.stall_us = 0  # The length of that stall.
+        # The same object as ``waits.waiting``, which compiled code can test faster here.
+        self._waiting = self.waits.waiting
         env.call_turn = self.call_turn
         env.call_later = loop.call_later
         self._readers = ReadThreads(node.store.buffer, env.counters, self.call_turn)
@@ -138,6 +142,8 @@ class NodeDriver:
         self.committer.wake()
         node.stop_idle_sweep()
         self._schedule_timer(ended_at)
+        if self._waiting:
+            self.waits.check()
 
     def _sends_before_step(self) -> bool:
         """Return whether to leave the timers to the next iteration, which follows at once.

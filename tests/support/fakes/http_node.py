@@ -8,6 +8,7 @@ from typing import Any, cast
 from kvorum.config import NodeConfig
 from kvorum.http.connection import HttpConnection
 from kvorum.rest.api import RestApi
+from kvorum.server.condition_waits import ConditionWaits
 from kvorum.server.net.connection import Connection
 from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.recording import OneNode
@@ -50,6 +51,9 @@ class FakeTransport:
 
     def resume_reading(self) -> None:
         self.reading = True
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        """Do nothing, because tests call ``pause_writing`` themselves."""
 
     def get_write_buffer_size(self) -> int:
         return self.unread
@@ -101,6 +105,7 @@ class FakeTurns:
         self.loop = FakeLoop()
         self.accepted = SimpleNamespace(access=None)  # Authentication is off.
         self.under_way = False
+        self.waits = ConditionWaits()
         self.resumed_at = self.stall_us = 0
         self.arrived: list[tuple[Connection, bytes]] = []
         self.deferred: list[Connection] = []
@@ -123,6 +128,7 @@ class FakeTurns:
             for connection in dirty:
                 connection.flush()
         self.under_way = False
+        self.waits.check()
 
 
 class Client:

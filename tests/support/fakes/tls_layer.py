@@ -1,7 +1,7 @@
 """The TLS layer of a node, with a mock in place of the node."""
 
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import ClusterFile
@@ -20,6 +20,7 @@ def secure_node(
         write_certificate(options.certificate, company, **flaws)
     security = Security(options, name, [], plain_too=False)
     security.driver, security.access, security.on_refused = Mock(), Mock(), Mock()
+    security.driver.waits = AsyncMock()
     return security
 
 

@@ -66,10 +66,8 @@ if TYPE_CHECKING:
 
 # A new connection counts as idle if the other side has not sent its ``Hello`` within this time.
 HELLO_IDLE_US: Final = 1_000_000
-# Interval between checks for requests in flight while the node is stopping.
-STOP_POLL_US: Final = 10_000
-# How many of these intervals a stopping node waits for members to stop forwarding requests to it.
-DISMISSAL_POLLS: Final = 50
+# How long a stopping node waits for members to stop forwarding requests to it.
+DISMISSAL_US: Final = 500_000
 STOPPED: Final = -1
 HTTP_RESPONSE: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
@@ -598,6 +596,13 @@ class InboundSession(ConnectionSession):
         connection.send(encode(Reject(STOPPING, "this node is stopping")))
         return True
 
+    @property
+    def can_close(self) -> bool:
+        """Whether this is a client of a stopping node that has received all its responses."""
+        connection = self.connection
+        is_finished = not (connection.in_flight or connection.dirty or connection.unsent)
+        return self._role == _CLIENT and self.is_leaving and is_finished and not connection.closed
+
     def close_if_finished(self) -> None:
         """Close the connection unless a request is in flight. Postponed requests are discarded."""
         connection = self.connection
@@ -658,7 +663,7 @@ class CleanShutdown:
 
     __slots__ = (
         "_deadline",
-        "_dismissal_polls",
+        "_dismissal_deadline",
         "_dismissed",
         "_is_draining_done",
         "_sessions",
@@ -674,12 +679,27 @@ class CleanShutdown:
         self._deadline = -1
         # The sessions of forwarding members that were told to disconnect.
         self._dismissed: list[InboundSession] = []
-        self._dismissal_polls = 0
+        self._dismissal_deadline = -1  # When to stop waiting for them, or -1 until they are told.
         self._is_draining_done = False
+
+    def _has_requests(self, busy: bool) -> bool:
+        return busy or self._sessions.busy or self._sessions.node.has_pending_requests
+
+    def _awaits_forwarders(self) -> bool:
+        return any(each in self._sessions.open for each in self._dismissed)
+
+    def can_advance(self, busy: bool = False) -> bool:
+        """Return whether the next step has work before its time. ``busy`` is as in that step."""
+        if self._is_draining_done or any(each.can_close for each in self._sessions.open):
+            return True
+        if self._sessions.node.env.now < self._deadline and self._has_requests(busy):
+            return False
+        return self._dismissal_deadline < 0 or not self._awaits_forwarders()
 
     def advance_stop(self, busy: bool = False, announce_stop: bool = True) -> int:
         """Run one step. Returns the microseconds until the next step, or ``STOPPED``.
 
+        The next step should run earlier if ``can_advance`` holds after an event loop iteration.
         ``busy`` says that a request is in flight on another port, such as HTTP. With
         ``announce_stop``, the other members are notified that this node is shutting down.
         """
@@ -695,16 +715,15 @@ class CleanShutdown:
             self._deadline = now + self._timeout_us
             for feature in node.features:
                 feature.on_stop()
-        if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
+        if now < self._deadline and self._has_requests(busy):
             sessions.close_finished()
-            return STOP_POLL_US
-        if not self._dismissal_polls:
+            return self._deadline - now
+        if self._dismissal_deadline < 0:
+            self._dismissal_deadline = now + DISMISSAL_US
             self._dismissed = [each for each in sessions.open if each.dismiss_forwarder()]
-        is_awaited = any(each in sessions.open for each in self._dismissed)
-        if is_awaited and self._dismissal_polls < DISMISSAL_POLLS:
-            self._dismissal_polls += 1
+        if now < self._dismissal_deadline and self._awaits_forwarders():
             sessions.close_finished()
-            return STOP_POLL_US
+            return self._dismissal_deadline - now
         # Close the finished connections before announcing the shutdown. A member that hears the
         # announcement closes its connections itself, and would then not be told which of its
         # forwarded requests were never started.

@@ -190,6 +190,11 @@ class Connection(SessionConnection):
         """The number of bytes in the transport's buffer that the socket has not accepted yet."""
         return 0 if self.transport is None else self.transport.get_write_buffer_size()
 
+    def watch_unsent(self) -> None:
+        """Have ``resume_writing`` called whenever all output was sent, which a shutdown awaits."""
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.set_write_buffer_limits(0)
+
     def has_read(self) -> bool:
         """Return whether the peer has read any output since the previous call."""
         before, self._unread = self._unread, self.unsent
@@ -364,6 +369,7 @@ class InboundConnection(FrameConnection):
 
     @override
     def resume_writing(self) -> None:
+        self.driver.begin()
         if self._accepted.is_established:
             self._timer.cancel()
         if not self._accepted.held:
@@ -371,7 +377,6 @@ class InboundConnection(FrameConnection):
             return
         self.paused = False
         if not self.closed:
-            self.driver.begin()
             self.schedule_held_frames()
 
     def _arm_unread(self) -> None:

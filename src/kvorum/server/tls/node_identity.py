@@ -61,7 +61,7 @@ class Security:
         self.access: Access  # The access control for clients. Set by ``start``.
         # How many times the node has loaded other CAs or secrets.
         self.new_files = 0
-        self.open_peers = OpenPeers(self._has_requests)
+        self.open_peers = OpenPeers(self._wait_until_idle)
         self._hosts = dict.fromkeys((*hosts, socket.gethostname(), *certificates.LOCAL_HOSTS))
         # The handshake failures that have been logged in the current minute.
         self._logged_failures: dict[str, None] = {}
@@ -176,8 +176,8 @@ class Security:
         for peer in self.plain_connections.values():
             self.access.clients.note(PLAIN_CLIENT, peer, lacks="TLS")
 
-    def _has_requests(self) -> bool:
-        return self.driver.node.has_pending_requests
+    async def _wait_until_idle(self, seconds: float) -> None:
+        await self.driver.waits.until(lambda: not self.driver.node.has_pending_requests, seconds)
 
     def guard_members(self, accept: Accept) -> Accept:
         """Wrap ``accept`` in TLS for the native port, where members present certificates."""

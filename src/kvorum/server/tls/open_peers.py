@@ -7,7 +7,7 @@ It can choose a moment at which no request is in progress. An ordinary renewal c
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 # most ``PAUSES_SECONDS``, and waiting for idle moments can take as long again.
 PAUSE_SECONDS: Final = 0.25
 PAUSES_SECONDS: Final = 5.0
-IDLE_POLL_SECONDS: Final = 0.005
 
 
 class OpenPeers:
     """The TLS connections to and from other members."""
 
-    def __init__(self, is_busy: Callable[[], bool]) -> None:
-        self._is_busy = is_busy
+    def __init__(self, wait_until_idle: Callable[[float], Awaitable[None]]) -> None:
+        """``wait_until_idle`` waits for a moment without requests, at most the given seconds."""
+        self._wait_until_idle = wait_until_idle
         self._open: dict[TlsTransport, None] = {}
         self._closing: asyncio.Task[None] | None = None
 
@@ -42,13 +42,10 @@ class OpenPeers:
             self._closing = asyncio.create_task(self._close_outdated())
 
     async def _close_outdated(self) -> None:
-        now = asyncio.get_running_loop().time
         while outdated := [connection for connection in self._open if connection.is_outdated()]:
             pause = min(PAUSE_SECONDS, PAUSES_SECONDS / len(outdated))
             for connection in outdated:
-                deadline = now() + pause
-                while self._is_busy() and now() < deadline:
-                    await asyncio.sleep(IDLE_POLL_SECONDS)
+                await self._wait_until_idle(pause)
                 if connection in self._open:
                     self.discard(connection)
                     connection.disconnect()

@@ -188,6 +188,10 @@ class TlsTransport(asyncio.Transport):
         return self._transport.get_write_buffer_size()
 
     @override
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self._transport.set_write_buffer_limits(high, low)
+
+    @override
     def pause_reading(self) -> None:
         self._transport.pause_reading()
 

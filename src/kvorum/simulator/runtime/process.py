@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 
 FLUSH_SLICE_DELAY_US: Final = 200  # The delay between two chunks of a memtable flush.
 ENGINE_FULL_PAUSE_US: Final = 100_000
+# A node runs the steps of a clean shutdown at this interval, whether or not they have work.
+STOP_STEP_US: Final = 10_000
 
 # Log events that no injected fault can explain. If a node logs one, the simulation fails.
 UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off")
@@ -535,7 +537,7 @@ class Process:
             self._stop_if_damaged()
             self._after(0, self.machine.stop_clean)
         else:
-            self._after(pause, self._stop_on)
+            self._after(pause and STOP_STEP_US, self._stop_on)
 
     def stop_clean(self) -> bool:
         """Stop immediately, after syncing all data and writing the clean-stop marker."""

@@ -16,8 +16,7 @@ from kvorum.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.inbound import (
-    DISMISSAL_POLLS,
-    STOP_POLL_US,
+    DISMISSAL_US,
     STOPPED,
     CleanShutdown,
 )
@@ -366,14 +365,19 @@ def test_stopping_node_lets_a_forwarding_member_close_the_connection(
     caller.connection.forwards = True
     caller.connection.session._hello.role = ROLE_FORWARD
     stop = CleanShutdown(caller.listener, 1_000_000)
-    assert stop.advance_stop() == STOP_POLL_US
+    assert stop.advance_stop() == DISMISSAL_US
     caller.driver.end()
     assert [decode_reply(payload).code for payload in caller.take()] == [STOPPING]
     assert not caller.transport.closed
+    assert not stop.can_advance()
     if disconnects:
         caller.connection.connection_lost(None)
-    pauses = list(iter(stop.advance_stop, STOPPED))
-    assert len(pauses) == (1 if disconnects else DISMISSAL_POLLS)
+        assert stop.can_advance()
+    else:
+        caller.one.advance(DISMISSAL_US - 1)
+        assert stop.advance_stop() == 1
+        caller.one.advance(1)
+    assert (stop.advance_stop(), stop.advance_stop()) == (0, STOPPED)
 
 
 def start_shutdown_drain(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
@@ -407,6 +411,7 @@ def test_shutdown_waits_for_pending_http_responses() -> None:
         assert reply.status == 200
         # Wait out the grace period in which the client may send another request.
         http.one.advance(IDLE_AFTER_US + 1)
+        http.driver.end()
         await end
 
     asyncio.run(stop())
