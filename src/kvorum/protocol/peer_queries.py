@@ -10,6 +10,11 @@ A query times out after a period in which no transfer to or from the member has 
 
 A response counts only if its id, its sender and its type are those of an open query. Ids start at a
 random number, because a member may still respond to a query of this node's previous process.
+
+A response that a handler returns travels on the query's connection, and the query ends if that
+closes. A response that the member sends later travels on the member's own connection, whose loss
+this node may not notice. Pass ``repeat`` for such a query, so that it is sent again when the member
+reopens that connection.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,11 +42,22 @@ class NoResponse(Enum):
     DISCONNECTED = "disconnected"
 
 
+# Returns the query to send again, given the original one.
+Repeat = Callable[[Any], Message]
+
+
+def unchanged(query: Message) -> Message:
+    """The ``repeat`` of a query that a member can safely receive twice."""
+    return query
+
+
 class _OpenQuery(NamedTuple):
     member: int
     expected: type[Message] | tuple[type[Message], ...]
     on_result: Callable[[Any], None]
     timer: Timer
+    # The query and its ``repeat``, if it has one.
+    repetition: tuple[Message, Repeat] | None
 
 
 class PeerQueries:
@@ -65,6 +81,7 @@ class PeerQueries:
         on_result: Callable[[R | NoResponse], None],
         timeout_us: int | None = None,
         has_fallback: bool = False,
+        repeat: Repeat | None = None,
     ) -> bool:
         """Send a query, or return False if there is no connection to the member.
 
@@ -79,12 +96,14 @@ class PeerQueries:
         query_id: int | bytes = self._last_id
         if isinstance(_id_of(query), bytes):
             query_id = self._last_id.to_bytes(BINARY_ID_BYTES, "big")
-        if not self._env.send(member, replace(query, **{query.__struct_fields__[0]: query_id})):
+        query = replace(query, **{query.__struct_fields__[0]: query_id})
+        if not self._env.send(member, query):
             return False
         on_timer = partial(self._on_timer, query_id, self._env.now, timeout_us, has_fallback)
         timer = Timer(self._timers, on_timer)
         timer.start(timeout_us)
-        self._open[query_id] = _OpenQuery(member, expected, on_result, timer)
+        repetition = None if repeat is None else (query, repeat)
+        self._open[query_id] = _OpenQuery(member, expected, on_result, timer, repetition)
         return True
 
     def _on_timer(
@@ -104,6 +123,7 @@ class PeerQueries:
         on_done: Callable[[dict[int, R | NoResponse]], None],
         timeout_us: int | None = None,
         has_fallback: bool = False,
+        repeat: Repeat | None = None,
     ) -> None:
         """Send each member its query, and call ``on_done`` once, with the results of all members.
 
@@ -118,7 +138,9 @@ class PeerQueries:
 
         for member, query in queries.items():
             on_own_result = partial(on_result, member)
-            if not self.ask(member, query, expected, on_own_result, timeout_us, has_fallback):
+            if not self.ask(
+                member, query, expected, on_own_result, timeout_us, has_fallback, repeat
+            ):
                 results[member] = NoResponse.DISCONNECTED
         if len(results) == len(queries):
             on_done(results)
@@ -138,6 +160,13 @@ class PeerQueries:
             if query.member == member:
                 end = partial(self._end, query_id, NoResponse.DISCONNECTED)
                 self._timers.at(self._env.now, end)
+
+    def on_member_reconnected(self, member: int) -> None:
+        """Repeat the queries whose responses the member's previous connection may have lost."""
+        for query in self._open.values():
+            if query.member == member and query.repetition is not None:
+                message, repeat = query.repetition
+                self._env.send(member, repeat(message))
 
     def _end(self, query_id: int | bytes, result: Message | NoResponse) -> None:
         query = self._open.pop(query_id, None)

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.durations import QUERY_TIMEOUT
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peer_queries import NoResponse, unchanged
 from kvorum.wire.messages import (
     LocalRead,
     LocalRecord,
@@ -115,3 +115,20 @@ def test_progress_extends_a_timeout_only_up_to_the_overall_limit():
     progress = PeerProgress()
     progress.any_connection.record(1, 2 * TRANSFER_US_MAX)
     assert progress.deadline(5, TIMEOUT_US) == 5 + TRANSFER_US_MAX
+
+
+def test_only_open_queries_with_repeat_are_sent_again_when_their_member_reconnects():
+    harness, results = OneNode().connect(), []
+    queries, sent = harness.node.queries, harness.env.sent
+    ask(harness, 2)
+    queries.ask(3, READ, LocalRecord, results.append, repeat=unchanged)
+    queries.ask(2, READ, LocalRecord, results.append, repeat=unchanged)
+    _, query = sent[-1]
+    sent.clear()
+    queries.on_member_reconnected(2)
+    assert sent == [(2, query)]
+    response = LocalRecord(query.request, 2, None)
+    harness.node.on_control(2, response)
+    harness.node.on_control(2, response)
+    queries.on_member_reconnected(2)
+    assert (results, sent) == ([response], [(2, query)])

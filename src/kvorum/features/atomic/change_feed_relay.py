@@ -115,13 +115,18 @@ class RelayedRequest:
         if client.wants_progress and env.now > self._deadline and transfer.is_advancing(env.now):
             client.send(encode(Progress(0, transfer.bytes_per_second)))
 
+    def _with_remaining_wait(self, query: ChangesQuery) -> ChangesQuery:
+        return replace(query, wait_ms=max(1, (self._deadline - self._core.env.now) // 1000))
+
     def _send(self) -> None:
         now = self._core.env.now
-        query = replace(self._query, wait_ms=max(1, (self._deadline - now) // 1000))
+        query = self._with_remaining_wait(self._query)
         timeout_us = max(0, self._deadline + OVERTIME.us + QUERY_TIMEOUT.us - now)
         for member in self._primary_region.reachable_members():
             on_result = partial(self._on_result, member)
-            if self._core.queries.ask(member, query, RESPONSES, on_result, timeout_us):
+            if self._core.queries.ask(
+                member, query, RESPONSES, on_result, timeout_us, repeat=self._with_remaining_wait
+            ):
                 self._target = member
                 return
         self._target = None

@@ -10,7 +10,7 @@ from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US, HistoryTran
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NEVER
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peer_queries import NoResponse, unchanged
 from kvorum.wire.messages.log_history import HistoryOffer, HistoryOfferResponse
 
 
@@ -56,7 +56,11 @@ class HistoryHandovers:
             connected = [owner for owner in awaited if features.handles(owner, HistoryOffer)]
             offers = dict.fromkeys(connected, HistoryOffer(0, partition))
             core.queries.ask_all(
-                offers, HistoryOfferResponse, handover.on_responses, PAGE_TIMEOUT_US
+                offers,
+                HistoryOfferResponse,
+                handover.on_responses,
+                PAGE_TIMEOUT_US,
+                repeat=unchanged,
             )
         return not awaited
 

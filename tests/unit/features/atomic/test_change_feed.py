@@ -13,6 +13,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.testing import Cluster
 from kvorum.thresholds import RETENTION_US
+from kvorum.wire.messages import ROLE_CONTROL
 from kvorum.wire.messages.changes import GONE, NOW
 
 KEYS = [b"k%02d" % number for number in range(20)]
@@ -252,3 +253,28 @@ def test_restarted_relay_discards_the_response_to_its_previous_process() -> None
             cluster.sleep(0.3)
         ((*_, stored),) = request.outcome().changes
         assert stored.endswith(b"orders")
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+def test_lost_response_to_a_relay_is_recovered_when_its_connection_reopens(is_written) -> None:
+    with Cluster(1, regions=("eu", "us")) as cluster:
+        writer = cluster.client()
+        writer.create_table("orders", resolution="atomic")
+        writer.table("orders").get("key")
+        cluster.sleep(2)
+        request = make_changes_request("orders", [0], SECOND)
+        request.hedge_delay_us = 10 * SECOND
+        cluster._world.add_client(region="us").ask(request, lambda: None)
+        cluster.sleep(0.3)
+        # The primary region's own connection fails silently, and the relay's stays open.
+        process, relay = cluster._machine("a").process, cluster._machine("b").process.node
+        connection = process.peers._connectors[relay.me, ROLE_CONTROL].connection
+        connection.send = lambda frame: None
+        if is_written:
+            writer.table("orders").put("key", b"1")
+        cluster.sleep(0.3 if is_written else 1)
+        assert not request.done
+        process.run_turn(connection.abort)
+        cluster.sleep(0.5)
+        assert request.done
+        assert len(request.outcome().changes) == is_written
