@@ -189,6 +189,15 @@ class PeerClocks:
                 newest[machine] = report
         return list(newest.values())
 
+    def largest_lead_us(self) -> int:
+        """Return how far the time of some peer is certainly ahead, although it is not corrected."""
+        own_base = self._env.wall - self._env.now
+        leads = [
+            report.base + report.correction - report.error - own_base
+            for report in self._recent_reports().values()
+        ]
+        return min(max([0, *leads]), 2 * TOLERANCE_US)
+
     def forget(self, member: int) -> None:
         self._reports.pop(member, None)
 

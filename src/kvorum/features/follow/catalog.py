@@ -9,6 +9,7 @@ from kvorum.errors import BadRequest
 from kvorum.model.consumers import ConsumerId, consumer_of, internal_table_id
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
+from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.table_service import Tables
@@ -22,7 +23,8 @@ DROPPED_NAME: Final = "dropped-consumer"
 class Catalog:
     """The consumers that this node's table registry describes."""
 
-    def __init__(self, shared: SharedState, tables: Tables) -> None:
+    def __init__(self, shared: SharedState, tables: Tables, clocks: PeerClocks) -> None:
+        self._clocks = clocks
         self._shared = shared
         self._tables = tables
         self._registry = shared.registry
@@ -114,6 +116,9 @@ class Catalog:
         self._tables.check_writable()
         majority = shared.ring.n // 2 + 1
         lacks_disks = shared.store.volatile or any(shared.peer_features.volatile.values())
+        # ``skip_existing`` takes this version for the time of the creation. It must not be older
+        # than the earlier writes of a peer whose clock is slightly ahead.
+        clock, member = self._tables.next_version(None)
         receipts = TableSettings(
             consumer.receipts_table,
             self.id_of(consumer.receipts_table),
@@ -122,7 +127,7 @@ class Catalog:
             Resolution.LWW,
             Durability.NONE if lacks_disks else Durability.ALL,
             sloppy=False,
-            version=self._tables.next_version(None),
+            version=(clock + self._clocks.largest_lead_us(), member),
         )
         lease = msgspec.structs.replace(
             receipts,

@@ -54,7 +54,7 @@ class Consumers(Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.catalog = Catalog(core, core.tables)
+        self.catalog = Catalog(core, core.tables, core.clocks)
         self._surveys = Surveys(core, self._serve)
         # The backlog of each consumer, by the name of its table of receipts.
         self._backlogs: dict[str, Backlog] = {}

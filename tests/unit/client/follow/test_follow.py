@@ -371,3 +371,17 @@ def test_worker_that_times_out_during_the_repetition_of_its_slow_change_raises(
                 next(slow)
             assert len(list(successor)) == 1
         assert list(slow) == []
+
+
+@pytest.mark.parametrize("node", "ab")
+def test_skip_existing_skips_the_writes_of_a_node_whose_clock_is_ahead(
+    cluster: Cluster, client: Client, node: str
+) -> None:
+    cluster.clock(node, 0.1)
+    cluster.sleep(5)
+    table = client.table("items", values=TEXT)
+    ahead = cluster.client(node).table("items", values=TEXT)
+    ahead.set_many({f"k{number}": "old" for number in range(20)})
+    with table.follow("copy", skip_existing=True, timeout_seconds=0.1) as changes:
+        table.set_many({f"k{number}": "new" for number in range(10)})
+        assert sorted(change.key for change in changes) == [f"k{number}" for number in range(10)]
