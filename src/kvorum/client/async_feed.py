@@ -23,6 +23,7 @@ from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import AsyncLifecycle
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.ops.requests import Request
+from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.durations import LONG_POLL, LONG_POLL_HEDGE
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -77,6 +78,7 @@ class AsyncReader(Generic[V]):
         self._save_postponed_until = 0
         # The position that could not be saved when the feed was closed, if any.
         self._abandoned_position: list[int] | None = None
+        self._call = CallDeadline(runtime, None)  # Limits the requests of ``next_change``.
         self._backoff = Backoff(FIRST_RETRY_PAUSE_US, random_below=runtime.random_below)
 
     async def start(self, retry: bool) -> None:
@@ -114,7 +116,15 @@ class AsyncReader(Generic[V]):
         self.raise_start_error()
         self._process = os.getpid()
         self.acknowledge()
-        deadline = self._deadline()
+        if self._timeout is None:
+            return await self._next_change(None)
+        endless, self._call = self._call, CallDeadline.of_consumer(self.runtime, self._timeout)
+        try:
+            return await self._next_change(self._call.timeout_at)
+        finally:
+            self._call = endless
+
+    async def _next_change(self, deadline: int | None) -> Change[V] | None:
         while not self.is_closed:
             batch = self.consumer.batch
             is_exhausted = batch.delivered == len(batch.changes)
@@ -141,9 +151,12 @@ class AsyncReader(Generic[V]):
 
     async def _run(self, request: Request[T]) -> T:
         """Run a request. Unlike ``runtime.run``, this does not wait for feeds to start."""
+        self._call.apply(request)
         call = self.runtime.new_call()
         self.runtime.submit([request], call)
         await self.runtime.wait(call, [request])
+        if not isinstance(request.error, TRANSIENT_ERRORS):
+            self._call.note_progress()
         if request.error is not None:
             # Raise a copy of the error. Raising the original would create a reference cycle between
             # its traceback and the request. That cycle would keep the iterator alive after a

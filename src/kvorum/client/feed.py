@@ -15,6 +15,7 @@ from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import Lifecycle
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.ops.requests import Request
+from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.durations import LONG_POLL, LONG_POLL_HEDGE
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -69,6 +70,7 @@ class Reader(Generic[V]):
         self._save_postponed_until = 0
         # The position that could not be saved when the feed was closed, if any.
         self._abandoned_position: list[int] | None = None
+        self._call = CallDeadline(runtime, None)  # Limits the requests of ``next_change``.
         self._backoff = Backoff(FIRST_RETRY_PAUSE_US, random_below=runtime.random_below)
 
     def start(self, retry: bool) -> None:
@@ -106,7 +108,15 @@ class Reader(Generic[V]):
         self.raise_start_error()
         self._process = os.getpid()
         self.acknowledge()
-        deadline = self._deadline()
+        if self._timeout is None:
+            return self._next_change(None)
+        endless, self._call = self._call, CallDeadline.of_consumer(self.runtime, self._timeout)
+        try:
+            return self._next_change(self._call.timeout_at)
+        finally:
+            self._call = endless
+
+    def _next_change(self, deadline: int | None) -> Change[V] | None:
         while not self.is_closed:
             batch = self.consumer.batch
             is_exhausted = batch.delivered == len(batch.changes)
@@ -133,9 +143,12 @@ class Reader(Generic[V]):
 
     def _run(self, request: Request[T]) -> T:
         """Run a request. Unlike ``runtime.run``, this does not wait for feeds to start."""
+        self._call.apply(request)
         call = self.runtime.new_call()
         self.runtime.submit([request], call)
         self.runtime.wait(call, [request])
+        if not isinstance(request.error, TRANSIENT_ERRORS):
+            self._call.note_progress()
         if request.error is not None:
             # Raise a copy of the error. Raising the original would create a reference cycle between
             # its traceback and the request. That cycle would keep the iterator alive after a

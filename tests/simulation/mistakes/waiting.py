@@ -5,6 +5,7 @@ import msgspec
 from kvorum.backoff import doubled_pause_us
 from kvorum.client.locks.lease import Lease
 from kvorum.client.locks.lock import Lock
+from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.client.runtime.turns import Turn
 from kvorum.features.ranges.watch import KeyWatches
 from kvorum.features.table_activity import TableActivity
@@ -45,9 +46,9 @@ def takeover_keeps_dead_waiters(patch):
             self._own_ids = own_ids
 
     def join_in_any_case(self, found, deadline):
-        queue_at = self._began + QUEUE_AFTER_US
-        if self._runtime.now() < queue_at:
-            deadline = min(queue_at, deadline or queue_at)
+        queue_in_us = deadline.began + QUEUE_AFTER_US - self._runtime.now()
+        if queue_in_us > 0:
+            deadline = CallDeadline(self._runtime, deadline.wait_left_us(queue_in_us))
         found = wait(self, found, deadline)
         self._is_first = True
         return found
@@ -68,4 +69,4 @@ def lost_lock_keeps_its_turn(patch):
 
 def handover_wakes_all_waiters(patch):
     node_keeps_no_line(patch)
-    patch.setattr(Lock, "_contend", lambda self, lease, began, wait: lease.acquire(wait, began))
+    patch.setattr(Lock, "_contend", lambda self, lease, deadline: lease.acquire_by(deadline))

@@ -7,6 +7,7 @@ import pytest
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import KeyWalk
 from kvorum.errors import BadRequest, UnknownTable
+from kvorum.wire.messages.changes import WaitAnswer
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
 
@@ -28,11 +29,12 @@ def test_listing_waits_for_a_slow_node_and_fails_over_from_a_lost_one(
     walk = KeyWalk("default", "a", BYTES)
     page = world.submitted(walk.next_page())
     [(member, query)] = page_requests(world)
+    world.pass_time(SECOND // 4)
+    [probe] = world.questions(member)
+    world.reply(member, WaitAnswer(probe.request, None))
     world.pass_time(2 * SECOND)
     assert page_requests(world) == []
     world.lose(member)
-    assert walk.take_keys(page.error) == []
-    page = world.submitted(walk.next_page())
     [(other, retried)] = page_requests(world)
     assert other != member
     assert (retried.prefix, retried.start) == (query.prefix, query.start) == (b"a", b"")
@@ -42,6 +44,14 @@ def test_listing_waits_for_a_slow_node_and_fails_over_from_a_lost_one(
     world.submitted(walk.next_page())
     [(_, following)] = page_requests(world)
     assert following.start == b"\1here"
+
+
+def test_listing_leaves_a_silent_node_after_a_second(world: ScriptedIoAdapter) -> None:
+    world.submitted(KeyWalk("default", "a", BYTES).next_page())
+    [(member, _)] = page_requests(world)
+    world.pass_time(SECOND + SECOND // 10)
+    [(other, _)] = page_requests(world)
+    assert other != member
 
 
 @pytest.mark.parametrize("error", [UnknownTable("no table"), BadRequest("limit")])

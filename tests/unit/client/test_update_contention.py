@@ -42,4 +42,4 @@ def test_update_that_always_conflicts_ends_at_the_timeout():
         began = cluster.now
         with pytest.raises(kvorum.Conflict, match="timeout_seconds"):
             sums.update("sum", lambda old: sums.set("sum", b"rival").value)
-        assert 2 <= (cluster.now - began) / 1e6 < 2.5
+        assert 2 <= (cluster.now - began) / 1e6 < 2.01

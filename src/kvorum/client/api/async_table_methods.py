@@ -35,10 +35,13 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.listing import KeyWalk, RangeWalk, Record, range_query
 from kvorum.client.ops import control_requests, multi_request, requests
+from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.record_listing import ReadRow, RecordWalk, records_of
 from kvorum.client.results import AnyTable, Found, Stored
 from kvorum.client.runtime.async_interface import AsyncRuntime
-from kvorum.errors import BadRequest, KvorumError
+from kvorum.client.runtime.call_deadline import CallDeadline
+from kvorum.durations import LONG_POLL
+from kvorum.errors import TRANSIENT_ERRORS, BadRequest, KvorumError
 from kvorum.model.quorum import DurabilityName
 from kvorum.wire.client_frames import READ_FIRST
 
@@ -301,7 +304,8 @@ class AsyncTableCalls(AnyTable[V]):
         - If the outcome of the write is unknown, the same write is resent, up to five attempts in
           all, so that it is applied once. ``OutcomeUnknown`` is raised if that stays unknown.
 
-        An explicit ``attempts`` replaces both limits with a maximum number of writes.
+        All this must fit into the client's timeout, not counting the time spent in ``merge``. An
+        explicit ``attempts`` sets a maximum number of writes instead, and each has its own timeout.
         """
         if unknown:
             raise no_such_argument(self.update, unknown)
@@ -327,28 +331,40 @@ class AsyncTableCalls(AnyTable[V]):
         something different. Without ``found``, it waits until the key has a value.
 
         Reaching ``timeout_seconds`` is not an error: the call then returns the key's current state,
-        changed or not. The other options and the errors are as in ``get``.
+        changed or not. The timeout includes the call's requests, but they get at least two seconds.
+        The other options and the errors are as in ``get``.
         """
         if found is not None and not isinstance(found, Found):
             raise BadRequest(f"found={found!r}: must be the result of a get, or None")
-        timeout_us = timeout_microseconds(timeout_seconds)
         runtime = self._runtime
-        deadline = runtime.now() + timeout_us
-        # In an outage, the last read may take as long as any other request.
-        limit = deadline + runtime.timeout_us
-        poll = control_requests.make_wait_request(self.name, key, sort_key)
+        deadline = CallDeadline(runtime, timeout_microseconds(timeout_seconds))
+        current: Found[V] | None = None
+        mark, wait_us = None, 0
         while True:
             # Fetch the key's change marker (a number that changes with each write) before reading
             # the key. In the opposite order, a write between the two requests would be missed.
-            poll.timeout = max(1, min(poll.timeout or runtime.timeout_us, limit - runtime.now()))
-            mark = (await runtime.run(poll)).mark
+            poll = control_requests.make_wait_request(self.name, key, sort_key, mark, wait_us)
             get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-            get.timeout = max(1, min(runtime.timeout_us, limit - runtime.now()))
-            remaining_us = deadline - runtime.now()
-            current: Found[V] = await runtime.run(get)
-            if remaining_us <= 0 or (bool(current) if found is None else current != found):
-                return current
-            poll = control_requests.make_wait_request(self.name, key, sort_key, mark, remaining_us)
+            try:
+                deadline.apply(poll, min(wait_us, LONG_POLL.us))
+                mark = (await runtime.run(poll)).mark
+                deadline.note_response()
+                deadline.apply(get)
+                read_at = runtime.now()
+                current = latest = await runtime.run(get)
+            except TRANSIENT_ERRORS:
+                if current is None or not deadline.has_cut_last_attempt:
+                    raise
+                break
+            if bool(latest) if found is None else latest != found:
+                return latest
+            deadline.note_response()
+            deadline.note_read(runtime.now() - read_at)
+            if not (wait_us := deadline.wait_left_us()):
+                break
+        if left_us := deadline.timeout_left_us:
+            await runtime.idle(left_us)
+        return current
 
     @overload
     async def get_many(
@@ -386,9 +402,12 @@ class AsyncTableCalls(AnyTable[V]):
 
         Every key is read even if some reads fail, and the first failure is raised at the end. With
         ``return_exceptions``, the list contains the exception for each failed key instead.
+
+        Like the other ``_many`` calls, this has no overall time limit. Once no node has responded
+        for the client's timeout, however, the remaining keys fail with ``NoNodeReachable``.
         """
         batch = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
-        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
+        return await self._runtime.run_bulk(batch, return_exceptions)
 
     @overload
     async def set_many(
@@ -444,7 +463,7 @@ class AsyncTableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, READ_FIRST, self._values)
-        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
+        return await self._runtime.run_bulk(batch, return_exceptions)
 
     @overload
     async def put_many(
@@ -500,7 +519,7 @@ class AsyncTableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, 0, self._values)
-        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
+        return await self._runtime.run_bulk(batch, return_exceptions)
 
     @overload
     async def delete_many(
@@ -546,7 +565,7 @@ class AsyncTableCalls(AnyTable[V]):
             raise no_such_argument(self.delete_many, unknown)
         options = put_options(w, durability, sloppy, retry)
         batch = multi_request.deletes_of(self.name, keys, options)
-        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
+        return await self._runtime.run_bulk(batch, return_exceptions)
 
     async def keys(
         self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
@@ -561,9 +580,10 @@ class AsyncTableCalls(AnyTable[V]):
         ``IncompleteReadWarning``. Raises ``UnknownTable`` if the table is missing or is dropped.
         """
         walk = KeyWalk(self.name, prefix, self._values, r, sloppy)
+        outage = OutageLimit(self._runtime)
         while not walk.done:
             for result in await self._runtime.run_many(
-                [walk.next_page()], True, waits_for_limits=True
+                [walk.next_page()], True, waits_for_limits=True, outage=outage
             ):
                 for key in walk.take_keys(result):
                     yield key
@@ -578,7 +598,8 @@ class AsyncTableCalls(AnyTable[V]):
         include them.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
-        while (rows := await self._next_rows(walk)) is not None:
+        outage = OutageLimit(self._runtime)
+        while (rows := await self._next_rows(walk, outage)) is not None:
             for record in records_of(rows, self._values):
                 yield record.key, record.found
 
@@ -592,18 +613,21 @@ class AsyncTableCalls(AnyTable[V]):
         return it.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
-        while (rows := await self._next_rows(walk)) is not None:
+        outage = OutageLimit(self._runtime)
+        while (rows := await self._next_rows(walk, outage)) is not None:
             for record in records_of(rows, self._values):
                 yield record
 
-    async def _next_rows(self, walk: RecordWalk) -> list[ReadRow] | None:
+    async def _next_rows(self, walk: RecordWalk, outage: OutageLimit) -> list[ReadRow] | None:
         """Run the next requests of a listing. Return the new rows, or None at the end."""
         runtime = self._runtime
         if walk.pause_us:
             await runtime.sleep(walk.pause_us)
         routes = runtime.routes
         batch = walk.next_requests(routes)
-        return walk.read_page(await runtime.run_many(batch, True), routes) if batch else None
+        if not batch:
+            return None
+        return walk.read_page(await runtime.run_many(batch, True, outage=outage), routes)
 
     async def range(
         self,

@@ -16,6 +16,7 @@ from kvorum.client.arguments import V
 from kvorum.client.feed_lifecycle import AsyncLifecycle
 from kvorum.client.follow.async_worker import RETRYABLE, AsyncWorker, logger
 from kvorum.client.follow.results import LatestChange
+from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.errors import KvorumError, LockLost
 from kvorum.overrides import override
 
@@ -69,6 +70,14 @@ class AsyncBatchReader(Generic[V]):
 
     async def next_change(self) -> LatestChange[V] | None:
         """Return the next change; None after the timeout, or if the iterator was closed."""
+        if self._timeout is not None:
+            self.worker.call = CallDeadline.of_consumer(self.runtime, self._timeout)
+        try:
+            return await self._next_change()
+        finally:
+            self.worker.call = None
+
+    async def _next_change(self) -> LatestChange[V] | None:
         worker = self.worker
         self._process = os.getpid()
         await self.open()
@@ -82,7 +91,8 @@ class AsyncBatchReader(Generic[V]):
         if not worker.is_active:
             self._batch.clear()
         if not self._batch:
-            self._batch.extend(await worker.take(wait=self._timeout))
+            wait_us = None if worker.call is None else worker.call.timeout_left_us
+            self._batch.extend(await worker.take(wait=wait_us))
         if self.is_closed:
             return None
         if not self._batch:

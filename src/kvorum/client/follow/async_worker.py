@@ -13,7 +13,7 @@ has handled a slow change and lost the lease therefore asks for a longer one unt
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 
 from kvorum.backoff import Backoff
@@ -22,8 +22,11 @@ from kvorum.client.follow import requests
 from kvorum.client.follow.requests import LEASE_KEY, Lease, RecordKey, decode_lease
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.ops.consumer_polls import ServingNode
+from kvorum.client.ops.control_requests import NO_MARK, make_wait_request
+from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Get, Request, make_get
 from kvorum.client.results import Found
+from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.durations import LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -58,6 +61,9 @@ OPEN_KEYS_MAX: Final = 2 * CANDIDATES_MAX
 OPEN_BYTES_MAX: Final = 256 << 10
 # A confirmed batch is removed from the lease after this time, unless the next batch replaces it.
 CLOSE_DELAY_US: Final = 500_000
+# A worker on standby reads the lease at most this often, because a busy holder writes it for each
+# batch.
+STANDBY_READ_INTERVAL_US: Final = 250_000
 PACED_GETS: Final = 8  # Under a rate limit, this many gets are sent together: two for each key.
 # This is shorter than the default, because a consumer also pauses while a change is on its way.
 SHORTEST_PAUSE_US: Final = 20_000
@@ -96,6 +102,8 @@ class AsyncWorker(Generic[V]):
         self.is_stopping = False  # Makes ``take`` return as soon as its current request ends.
         # Whether the caller always calls ``take`` again, so that an empty result need not be exact.
         self.is_endless = False
+        # Limits all requests while the application waits for a change with a timeout.
+        self.call: CallDeadline | None = None
         self.node = ServingNode()
         self.logger = logger
         self._values = values
@@ -111,6 +119,9 @@ class AsyncWorker(Generic[V]):
         # The lease.
         self._context = b""
         self._unchanged_since = 0  # When another worker's lease was first seen with ``_context``.
+        self._read_at = 0  # When the lease was last read in order to take it.
+        self._takeover_at = 0  # When the other worker's lease ends, unless it is renewed.
+        self._mark: int | None = NO_MARK  # The lease's change marker from before that read.
         self._renewed_at = 0  # When the last successful put of the lease was begun.
         self._receipt_deadline = 0
         self._stored_duration = lease_us
@@ -165,7 +176,7 @@ class AsyncWorker(Generic[V]):
                 if not self.is_active and not await self._acquire():
                     if deadline is not None and runtime.now() >= deadline:
                         break
-                    await self._back_off(deadline)
+                    await self._wait_for_lease(deadline)
                     continue
                 is_last = deadline is not None and deadline <= runtime.now() + LONG_POLL.us
                 is_repeated = self.is_endless or not is_last
@@ -237,7 +248,7 @@ class AsyncWorker(Generic[V]):
             return False
         confirmed = list(self._confirmed.items())
         puts = [self._receipt(key, *state, self._receipt_deadline) for key, state in confirmed]
-        results = await self.runtime.run_many(puts, True, waits_for_limits=True)
+        results = await self._run_many(puts, True, waits_for_limits=True)
         errors = []
         for (key, _), result in zip(confirmed, results, strict=True):
             if isinstance(result, KvorumError):
@@ -280,7 +291,7 @@ class AsyncWorker(Generic[V]):
             self._receipt((key_bytes(key), sort_key_bytes(sort)), REDELIVER, lease.index, deadline)
             for key, sort in keys
         ]
-        await self.runtime.run_many(puts, False, waits_for_limits=True)
+        await self._run_many(puts, False, waits_for_limits=True)
 
     async def mark_restored(self) -> None:
         """Create the consumer in a state in which workers must pass ``anew``."""
@@ -308,18 +319,33 @@ class AsyncWorker(Generic[V]):
             )
         if self.slow_key not in lease.open_keys:
             self.slow_key = None
-        now = self.runtime.now()
+        now = self._read_at = self._takeover_at = self.runtime.now()
         if found.context != self._context:
             self._context, self._unchanged_since = found.context, now
-        # The second condition ends a lease whose holder was told a wrong time.
-        has_ended = self._wall() >= lease.ends_at or now >= self._unchanged_since + lease.duration
-        if lease.holder not in (b"", self._id) and not has_ended:
+        # The second limit ends a lease whose holder was told a wrong time.
+        left_us = min(lease.ends_at - self._wall(), self._unchanged_since + lease.duration - now)
+        if lease.holder not in (b"", self._id) and left_us > 0:
+            self._takeover_at = now + left_us
             return False
         self._index = max(self._index, lease.index)
         self._skip_before = lease.skip_before
         self._adopt_open_keys(lease)
         self.is_active = await self._write_lease(self._id)
         return self.is_active
+
+    async def _wait_for_lease(self, deadline: int | None) -> None:
+        """Wait until the other worker's lease is written or has ended, or until the deadline."""
+        runtime = self.runtime
+        until = self._takeover_at if deadline is None else min(self._takeover_at, deadline)
+        wait_us = min(until - runtime.now(), LONG_POLL.us)
+        if wait_us <= 0:
+            return
+        is_first = self._mark == NO_MARK
+        watch = make_wait_request(self._opened.lease_table, LEASE_KEY, b"", self._mark, wait_us)
+        self._mark = (await self._run(watch)).mark
+        pause_us = min(until, self._read_at + STANDBY_READ_INTERVAL_US) - runtime.now()
+        if pause_us > 0 and not is_first:
+            await runtime.idle(pause_us)
 
     def _adopt_open_keys(self, lease: Lease) -> None:
         self._unconfirmed = dict.fromkeys(lease.open_keys)
@@ -420,7 +446,7 @@ class AsyncWorker(Generic[V]):
             self._receipt(key, state.digest, self._index, self._receipt_deadline)
             for key, state in skipped.items()
         ]
-        await self.runtime.run_many(puts, False, waits_for_limits=True)
+        await self._run_many(puts, False, waits_for_limits=True)
         return [
             LatestChange(
                 key, state.found, self._index, bool(state.found) and state.delivered == NO_VALUE
@@ -450,13 +476,13 @@ class AsyncWorker(Generic[V]):
         """
         runtime = self.runtime
         if not self._is_throttled:
-            results = await runtime.run_many(gets, True)
+            results = await self._run_many(gets, True)
             self._is_throttled = any(isinstance(result, Throttled) for result in results)
             return results
         results, until = [], runtime.now() + self._lease_us // 10
         while len(results) < len(gets) and (not results or runtime.now() < until):
             part = gets[len(results) : len(results) + PACED_GETS]
-            results += await runtime.run_many(part, True, waits_for_limits=True)
+            results += await self._run_many(part, True, waits_for_limits=True)
         self._is_throttled = len(results) < len(gets)
         return results
 
@@ -527,8 +553,29 @@ class AsyncWorker(Generic[V]):
         """Return the time by the nodes' clocks. The client's own wall clock may be wrong."""
         return self.runtime.lease_now() + self._wall_offset
 
+    async def _run_many(
+        self, batch: Sequence[Request[Any]], return_exceptions: bool, waits_for_limits: bool = False
+    ) -> list[Any]:
+        runtime, call = self.runtime, self.call
+        if call is None:
+            return await runtime.run_many(
+                batch, return_exceptions, waits_for_limits=waits_for_limits
+            )
+        for request in batch:
+            call.apply(request)
+        try:
+            return await runtime.run_many(
+                batch,
+                return_exceptions,
+                waits_for_limits=waits_for_limits,
+                outage=OutageLimit(runtime),
+            )
+        finally:
+            if any(one.done and not isinstance(one.error, TRANSIENT_ERRORS) for one in batch):
+                call.note_progress()
+
     async def _run(self, request: Request[Any]) -> Any:
-        return (await self.runtime.run_many([request], False))[0]
+        return (await self._run_many([request], False))[0]
 
     async def _on_failure(self, error: KvorumError, deadline: int | None) -> None:
         """Pause after an error, or raise it if it is permanent or the deadline has passed."""

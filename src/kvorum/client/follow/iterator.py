@@ -13,6 +13,7 @@ from kvorum.client.arguments import V
 from kvorum.client.feed_lifecycle import Lifecycle
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.follow.worker import RETRYABLE, Worker, logger
+from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.errors import KvorumError, LockLost
 from kvorum.overrides import override
 
@@ -66,6 +67,14 @@ class BatchReader(Generic[V]):
 
     def next_change(self) -> LatestChange[V] | None:
         """Return the next change; None after the timeout, or if the iterator was closed."""
+        if self._timeout is not None:
+            self.worker.call = CallDeadline.of_consumer(self.runtime, self._timeout)
+        try:
+            return self._next_change()
+        finally:
+            self.worker.call = None
+
+    def _next_change(self) -> LatestChange[V] | None:
         worker = self.worker
         self._process = os.getpid()
         self.open()
@@ -79,7 +88,8 @@ class BatchReader(Generic[V]):
         if not worker.is_active:
             self._batch.clear()
         if not self._batch:
-            self._batch.extend(worker.take(wait=self._timeout))
+            wait_us = None if worker.call is None else worker.call.timeout_left_us
+            self._batch.extend(worker.take(wait=wait_us))
         if self.is_closed:
             return None
         if not self._batch:

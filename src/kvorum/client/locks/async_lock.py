@@ -14,6 +14,7 @@ from kvorum.client import arguments
 from kvorum.client.arguments import Lifetime
 from kvorum.client.locks.async_lease import AsyncLease, logger
 from kvorum.client.locks.renewal import AsyncRenewal
+from kvorum.client.runtime.call_deadline import SHORTEST_LIMIT_US, CallDeadline
 from kvorum.client.runtime.turns import Turn, Turns
 from kvorum.errors import BadRequest, LockLost, LockTimeout
 from kvorum.overrides import override
@@ -150,6 +151,9 @@ class AsyncLock:
         With ``blocking=False``, or after ``timeout`` seconds (-1 for no limit), the result is False
         if the lock is taken. ``blocking_timeout`` is redis-py's name for ``timeout``. Without these
         arguments, the call raises ``LockTimeout`` after the lock's ``timeout_seconds``.
+
+        A timeout includes the call's requests, but they get at least two seconds. In an outage,
+        their error is raised.
         """
         timeout = blocking_timeout if timeout is None else timeout
         if not blocking:
@@ -171,7 +175,9 @@ class AsyncLock:
     async def _acquire(
         self, timeout_us: int | None, is_block: bool = False, refuses_deadlock: bool = False
     ) -> bool:
-        began, caller = self._runtime.now(), AsyncRenewal.caller()
+        # A call that does not wait makes one attempt, which has the client's timeout.
+        limit_us = SHORTEST_LIMIT_US if timeout_us else self._runtime.timeout_us
+        deadline, caller = CallDeadline(self._runtime, timeout_us, limit_us), AsyncRenewal.caller()
         turns = self._turns.setdefault(os.getpid(), Turns())
         self._displaced.pop(caller, None)
         self._end_lost_turn(caller, is_block)
@@ -179,15 +185,17 @@ class AsyncLock:
             self._refuse_deadlock(turns, caller)
         turn, is_acquired = turns.join(caller), False
         try:
-            await self._wait_for(turn, began, timeout_us)
+            await self._wait_for(turn, deadline)
             if turn.is_first:
                 lease = self._new_lease(None if is_block else turn)
-                if await self._contend(lease, began, timeout_us):
+                if await self._contend(lease, deadline):
                     self._begin_holding(lease, turn, is_block)
                     is_acquired = True
         finally:
             if not is_acquired:
                 turn.end()
+        if not is_acquired and (left_us := deadline.timeout_left_us):
+            await self._runtime.idle(left_us)
         return is_acquired
 
     def _end_lost_turn(self, caller: object, is_block: bool) -> None:
@@ -211,12 +219,12 @@ class AsyncLock:
                 "has already acquired it. Release it first, or call client.lock() after the fork"
             )
 
-    async def _wait_for(self, turn: Turn, began: int, timeout_us: int | None) -> None:
-        left_us = None if timeout_us is None else began + timeout_us - self._runtime.now()
+    async def _wait_for(self, turn: Turn, deadline: CallDeadline) -> None:
+        left_us = deadline.wait_timeout_us
         if left_us is None or left_us > 0:
             await self._runtime.wait_for(turn, left_us)
 
-    async def _contend(self, lease: AsyncLease, began: int, timeout_us: int | None) -> bool:
+    async def _contend(self, lease: AsyncLease, deadline: CallDeadline) -> bool:
         """Acquire the lease after the calls of this client that have asked for the lock earlier.
 
         A call whose timeout ends before its turn makes one attempt, so that its result is the
@@ -227,8 +235,8 @@ class AsyncLock:
         is_nested = contenders.has(caller)
         with contenders.join(caller) as turn:
             if not is_nested:
-                await self._wait_for(turn, began, timeout_us)
-            return await lease.acquire(timeout_us, began)
+                await self._wait_for(turn, deadline)
+            return await lease.acquire_by(deadline)
 
     def _new_lease(self, turn: Turn | None) -> AsyncLease:
         """Return a lease whose loss ends ``turn``. It does not keep this object alive."""

@@ -14,6 +14,7 @@ from kvorum.client.arguments import BYTES, PutOptions, absent_context
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored, live_versions
+from kvorum.client.runtime.call_deadline import UNLIMITED_US, CallDeadline
 from kvorum.durations import LOCK_EXPIRY_MARGIN, LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -45,9 +46,6 @@ QUEUE_PAUSE_US: Final = 10_000  # The first pause after a conflicting write of t
 WAITERS_MAX: Final = 100
 HANDOVER_US: Final = 2 * LONGEST_WAIT_US  # How long the lease is reserved for the first waiter.
 RELEASE_TIMEOUT_US: Final = 3_000_000  # Kept short, so that an outage does not delay a shutdown.
-# How long the requests of a lock's last attempt may continue after its timeout, in an outage.
-LAST_ATTEMPT_US: Final = 2_000_000
-NO_MARK: Final = -1  # Differs from the change marker of every key.
 ABSENT: Final[Found[bytes]] = Found([], b"", 0, 0, ())
 # A context becomes invalid if the table is dropped and another process creates it again.
 TABLE_DROPPED: Final = (UnknownTable, BadContext)
@@ -108,10 +106,8 @@ class Lease:
         self._valid_until = 0
         self._is_released = False
         self._may_be_stored = False  # Whether a write to acquire the lease may have been applied.
-        # The time by which the requests of the current acquisition or release must have ended.
-        self._limit: int | None = None
-        self._began = 0  # When the caller began to wait.
-        self._mark: int | None = NO_MARK
+        self._deadline = CallDeadline(runtime, None)  # Of the current acquisition or release.
+        self._mark: int | None = control_requests.NO_MARK
         self._is_first = False  # Whether no other waiter was ahead in the node's line.
 
     @property
@@ -137,64 +133,73 @@ class Lease:
         state = f"was lost, because {self.loss}" if self.loss else "is not held"
         return LockLost(f"the lock {self.key!r} {state}; another process may hold it now")
 
-    def _timeout_us(self, usual_us: int) -> int:
-        """Shorten a request's timeout so that it ends by ``_limit``."""
-        if self._limit is None:
-            return usual_us
-        return max(1, min(usual_us, self._limit - self._runtime.now()))
-
-    def _run(self, request: requests.Request[T]) -> T:
-        request.timeout = self._timeout_us(request.timeout or self._runtime.timeout_us)
-        return self._runtime.run(request)
+    def _run(self, request: requests.Request[T], wait_us: int = 0) -> T:
+        self._deadline.apply(request, wait_us)
+        result = self._runtime.run(request)
+        self._deadline.note_response()
+        return result
 
     def _read(self) -> Found[bytes]:
-        return self._run(requests.make_get(self.table, self.key, self._sort_key, None, None))
+        get, began = (
+            requests.make_get(self.table, self.key, self._sort_key, None, None),
+            self._runtime.now(),
+        )
+        found: Found[bytes] = self._run(get)
+        self._deadline.note_read(self._runtime.now() - began)
+        return found
 
     # Acquiring.
 
-    def acquire(self, timeout_us: int | None = None, began: int | None = None) -> bool:
+    def acquire(self, timeout_us: int | None = None) -> bool:
         """Wait for the lease, and return False if it is still taken after the timeout.
 
         Transient errors are retried, and raised after the timeout. The table is created if needed.
-        The timeout counts from ``began``, if the caller has already waited.
+        The timeout limits only the wait, and each request has the client's timeout.
         """
+        return self.acquire_by(CallDeadline(self._runtime, timeout_us, UNLIMITED_US))
+
+    def acquire_by(self, deadline: CallDeadline) -> bool:
+        """Like ``acquire``, but the requests end by the deadline too."""
         assert not self.token, "a lease object is acquired only once"
-        self._began = self._runtime.now() if began is None else began
-        deadline = None if timeout_us is None else self._began + timeout_us
-        self._limit = None
-        if deadline is not None and self._has_queue:
-            self._limit = deadline + (LAST_ATTEMPT_US if timeout_us else self._runtime.timeout_us)
+        self._deadline = deadline
         try:
             return self._acquire_with_retries(deadline)
-        except BaseException:
+        except BaseException as error:
+            is_timeout = isinstance(error, TRANSIENT_ERRORS) and deadline.has_cut_last_attempt
             if self._may_be_stored:
                 # If the lease was already acquired, mark it as released, which stops its renewals.
                 # If it was not, this object stays usable for another attempt.
                 self._is_released = self.token != 0
-                self._renewal.clean_up(self._abandon)
-            raise
+                self._clean_up(deadline)
+            if not is_timeout:
+                raise
+        return False
 
-    def _acquire_with_retries(self, deadline: int | None) -> bool:
+    def _clean_up(self, deadline: CallDeadline) -> None:
+        """Undo an attempt. If the call has too little time left, that goes on in the background."""
+        left_us = deadline.limit_left_us
+        self._renewal.clean_up(self._abandon, left_us if left_us < RELEASE_TIMEOUT_US else None)
+
+    def _acquire_with_retries(self, deadline: CallDeadline) -> bool:
         runtime = self._runtime
         backoff = Backoff(longest_us=LEASE_PAUSE_MAX_US, random_below=runtime.random_below)
         while True:
             try:
                 return self._acquire(deadline)
             except ACQUIRE_RETRIES_ON as error:
-                left = None if deadline is None else deadline - runtime.now()
-                if left is not None and left <= 0:
+                if not (left_us := deadline.wait_left_us()):
                     raise
                 if not backoff.is_retrying:
                     logger.warning("cannot acquire the lock %r, retrying: %s", self.key, error)
-                runtime.idle(backoff.next_pause_us(error, at_most_us=left))
+                runtime.idle(backoff.next_pause_us(error, at_most_us=left_us))
 
-    def _acquire(self, deadline: int | None) -> bool:
+    def _acquire(self, deadline: CallDeadline) -> bool:
         runtime = self._runtime
-        wait = LONG_POLL.us if deadline is None else deadline - runtime.now()
-        if wait > 0 and runtime.observed_leases.has_just_released(
+        wait_us = deadline.wait_left_us()
+        if wait_us and runtime.observed_leases.has_just_released(
             self.table, self.key, runtime.now()
         ):
-            found = self._wait_in_line(wait, follows_release=True)
+            found = self._wait_in_line(wait_us, follows_release=True)
         else:
             found = self._read_or_create_table()
         backoff = Backoff(QUEUE_PAUSE_US, LEASE_PAUSE_MAX_US, runtime.random_below)
@@ -206,22 +211,24 @@ class Lease:
                         return True
                     found = self._read()
                 except Conflict as conflict:
+                    deadline.note_response()
                     found = conflict.found
                 continue
-            is_waiting = deadline is None or runtime.now() < deadline
-            may_join = self._is_first and runtime.now() >= self._began + QUEUE_AFTER_US
+            is_waiting = deadline.wait_left_us() > 0
+            may_join = self._is_first and runtime.now() >= deadline.began + QUEUE_AFTER_US
             try:
                 if self._has_queue and (may_join or not is_waiting):
                     self._queue(found, is_waiting)
             except Conflict:
                 # Pause, so that many waiters cannot keep the holder from renewing its lease.
-                runtime.sleep(backoff.next_pause_us())
+                runtime.sleep(backoff.next_pause_us(at_most_us=deadline.limit_left_us))
                 found = self._read()
                 continue
             except TRANSIENT_ERRORS:
                 if is_waiting:
                     raise
-                # The place in the queue remains, and delays the next holder by ``HANDOVER_US``.
+                # Otherwise the place in the queue would delay the next holder by ``HANDOVER_US``.
+                self._clean_up(deadline)
             if not is_waiting:
                 return False
             found = self._wait(found, deadline)
@@ -256,7 +263,8 @@ class Lease:
         self._context = found.context if found else absent_context(None)
         self._waiters = self._other_waiters(found) if is_own_turn else ()
         self._may_be_stored = True
-        timeout_us = self._timeout_us(self._runtime.timeout_us)
+        timeout_us = max(1, min(self._runtime.timeout_us, self._deadline.limit_left_us))
+        self._deadline.note_request()
         stored = self._renewal.shielded(partial(self._put, payload, timeout_us))
         if self._runtime.lease_now() >= self._valid_until:
             return False
@@ -264,28 +272,27 @@ class Lease:
         self._renewal.start(self._renew, self._time_to_renewal())
         return True
 
-    def _wait(self, found: Found[bytes], deadline: int | None) -> Found[bytes]:
+    def _wait(self, found: Found[bytes], deadline: CallDeadline) -> Found[bytes]:
         """Wait until another attempt may succeed, and return the record's state."""
         record, wait = _record_in(found), LONGEST_WAIT_US
         if record is not None and self._has_queue:
             wait = self._time_to_takeover(record, found)
-        if deadline is not None:
-            wait = min(wait, deadline - self._runtime.now())
-        wait = max(1, wait)
+        wait = max(1, deadline.wait_left_us(wait))
         if self._has_queue:
             return self._wait_in_line(wait)
         table = TableCalls(self._runtime, self.table, BYTES)
         return table.wait(self.key, found, wait / 1_000_000, sort_key=self._sort_key)
 
     def _wait_in_line(self, wait_us: int, follows_release: bool = False) -> Found[bytes]:
-        waited_us = self._runtime.now() - self._began
+        waited_us = self._runtime.now() - self._deadline.began
         wait_us = min(wait_us, LONG_POLL.us)
         # A node that keeps no line for the lock responds when the key's marker has changed. Each
         # marker is older than the read that follows it, so no write is missed.
         response = self._run(
             control_requests.make_lock_wait_request(
                 self.table, self.key, self._mark, wait_us, self._holder, waited_us, follows_release
-            )
+            ),
+            wait_us,
         )
         self._mark, self._is_first = response.mark, response.advice != BEHIND
         return ABSENT if response.advice == FREE else self._read_or_create_table()
@@ -440,10 +447,12 @@ class Lease:
             return
         was_held = self.remaining_us > 0
         self._is_released = True
+        call = CallDeadline(self._runtime, 0, self._runtime.timeout_us)
         try:
             self._renewal.stop()
             with self._renewal.mutex:
-                self._limit = self._runtime.now() + RELEASE_TIMEOUT_US
+                limit_us = min(RELEASE_TIMEOUT_US, call.limit_left_us)
+                self._deadline = CallDeadline(self._runtime, 0, limit_us)
                 if not self._clear() and was_held:
                     self.loss = "it has expired, or another process has taken or deleted it"
             if self._has_queue:
@@ -456,12 +465,12 @@ class Lease:
             if was_held:
                 self._warn_not_released(error)
         except BaseException:
-            self._renewal.clean_up(self._abandon)
+            self._clean_up(call)
             raise
 
     def _abandon(self) -> None:
         """Free the lease or leave its queue after an interruption. Only a read can tell which."""
-        self._limit = self._runtime.now() + RELEASE_TIMEOUT_US
+        self._deadline = CallDeadline(self._runtime, 0, RELEASE_TIMEOUT_US)
         try:
             found = self._read()
             while not self._adopt(found):

@@ -6,10 +6,12 @@ the asyncio client, which uses a task.
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from kvorum.client.runtime.turns import Signal
 from kvorum.client.telemetry.untraced import untraced
 
 if TYPE_CHECKING:
@@ -54,8 +56,26 @@ class Renewal:
         """Call ``write`` directly, because a thread cannot be cancelled."""
         return write()
 
-    def clean_up(self, action: Callable[[], None]) -> None:
-        action()
+    def clean_up(self, action: Callable[[], None], wait_us: int | None = None) -> None:
+        """Call ``action``. With ``wait_us``, it continues in a thread if it takes longer."""
+        if wait_us is None:
+            action()
+            return
+        runtime, ended = self._runtime, Signal()
+        runtime.lease_cleanups[ended] = os.getpid()
+
+        def run() -> None:
+            try:
+                with untraced():
+                    action()
+            finally:
+                del runtime.lease_cleanups[ended]
+                ended.set()
+
+        # This is no daemon, so that a program that exits next does not leave its lock taken.
+        threading.Thread(target=run, name="kvorum lease cleanup", daemon=False).start()
+        if wait_us:
+            runtime.wait_for(ended, wait_us)
 
 
 class AsyncRenewal:
@@ -105,8 +125,10 @@ class AsyncRenewal:
         await asyncio.wait([writing])
         return writing.result()
 
-    async def clean_up(self, action: Callable[[], Awaitable[None]]) -> None:
-        """Run ``action`` after the shielded write, in a task that outlives a cancelled caller."""
+    async def clean_up(
+        self, action: Callable[[], Awaitable[None]], wait_us: int | None = None
+    ) -> None:
+        """Run ``action`` after the shielded write, in a task that can outlive the call."""
         import asyncio
 
         async def run() -> None:
@@ -118,4 +140,12 @@ class AsyncRenewal:
         task = asyncio.create_task(run(), name="kvorum lease cleanup")
         _cleanups.add(task)
         task.add_done_callback(_cleanups.discard)
-        await asyncio.wait([task], timeout=CLEANUP_WAIT_SECONDS)
+        if wait_us is None:
+            await asyncio.wait([task], timeout=CLEANUP_WAIT_SECONDS)
+            return
+        cleanups, ended = self._runtime.lease_cleanups, Signal()
+        cleanups[ended] = os.getpid()
+        task.add_done_callback(lambda _: cleanups.pop(ended))
+        task.add_done_callback(ended.set)
+        if wait_us:
+            await self._runtime.wait_for(ended, min(wait_us, round(CLEANUP_WAIT_SECONDS * 1e6)))

@@ -89,6 +89,7 @@ if TYPE_CHECKING:
 CONTROL_HEDGE_DELAY_US: Final = 200_000
 # How long to wait for a node's request counts after the end of the measurement.
 TOP_GRACE_US: Final = 3_000_000
+NO_MARK: Final = -1  # Differs from the change marker of every key.
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
 
@@ -190,7 +191,8 @@ def make_wait_request(
     The node responds when the marker differs from ``mark``, or after at most ``wait`` microseconds.
     It may also respond earlier.
     """
-    query = WaitQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key), mark, wait // 1000)
+    # Round up, because a wait of less than a millisecond would be sent as no wait.
+    query = WaitQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key), mark, -(-wait // 1000))
     request = ControlRequest(query, WaitAnswer, table, query.partition_key)
     if wait:
         request.hedge_delay_us = LONG_POLL_HEDGE.us
@@ -208,8 +210,7 @@ def make_lock_wait_request(
     follows_release: bool,
 ) -> ControlRequest[WaitAnswer]:
     """Return a long poll that ends when it is a waiter's turn to look at a lock."""
-    # A wait of less than a millisecond would be sent as no wait.
-    request = make_wait_request(table, key, b"", mark, wait + 999)
+    request = make_wait_request(table, key, b"", mark, wait)
     query = request.query
     assert isinstance(query, WaitQuery)
     query.waiter, query.waited_ms, query.follows_release = waiter, waited // 1000, follows_release

@@ -7,6 +7,7 @@ the waiting, so the same code serves the blocking client and the asyncio client.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.ops.control_requests import make_get_after
+from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.results import Stored, live_versions
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Throttled
@@ -48,6 +50,14 @@ ASSUMED_RESPONSE_BYTES: Final = 512 << 10
 # with each conflict.
 FIRST_BACKOFF_US: Final = 4_000
 LONGEST_BACKOFF_US: Final = 500_000
+# A conflict is not retried in the last tenth of the timeout, or if less time is left than two
+# rounds would take. A put that the timeout cuts off would have an unknown outcome.
+RESERVE_DIVISOR: Final = 10
+RESERVE_ROUNDS: Final = 2
+# The download of a value of at least this size does not count toward the timeout of an update, as
+# far as the slowest supported link explains it. Each transfer only has to fit into the timeout.
+LARGE_VALUE_BYTES: Final = 16 << 10
+SLOW_LINK_US_PER_BYTE: Final = 8
 
 T = TypeVar("T")
 
@@ -72,8 +82,9 @@ class Update(Generic[V]):
         attempts: Given,
         keep_ttl: bool = False,
     ) -> None:
-        # Without an explicit limit, conflicts are retried until the client's timeout.
-        self._retries_conflicts = attempts is DEFAULT_ATTEMPTS
+        # Without an explicit limit, all attempts share the client's timeout, and conflicts are
+        # retried until it ends. Otherwise each attempt has a timeout of its own.
+        self.has_one_timeout = attempts is DEFAULT_ATTEMPTS
         if number("attempts", attempts) < 1:
             raise BadRequest(f"attempts={attempts}: must be at least 1")
         self._options = options
@@ -89,10 +100,12 @@ class Update(Generic[V]):
         self._get = get  # The update's first get request. Later reads are made with copies of it.
         self.request: Get[V] | Put[V] = get
 
-    def advance(self, is_in_time: bool = True) -> bool:
+    def advance(self, is_in_time: bool = True, has_time_left: bool = True) -> bool:
         """Process the finished ``request`` and prepare the next one. Returns False at the end.
 
         If ``backoff_us`` is not 0 afterwards, the caller pauses for a random time below it.
+        ``is_in_time`` says that there is time for another round after a conflict, and
+        ``has_time_left`` that there is any time for resending a put.
         """
         request = self.request
         self.backoff_us = 0
@@ -107,11 +120,11 @@ class Update(Generic[V]):
         if isinstance(request.error, Conflict):
             self._put_in_doubt = None  # A conflict proves that no attempt of the put was applied.
             self._conflicts += 1
-            if self._retries_conflicts:
+            if self.has_one_timeout:
                 # Do not count this attempt, because retries after a conflict are limited only by
                 # the timeout.
                 self._attempts += 1
-            if not self._attempts or (self._retries_conflicts and not is_in_time):
+            if not self._attempts or (self.has_one_timeout and not is_in_time):
                 return False
             self.backoff_us = doubled_pause_us(
                 FIRST_BACKOFF_US, LONGEST_BACKOFF_US, self._conflicts - 1
@@ -120,7 +133,7 @@ class Update(Generic[V]):
             return True
         if isinstance(request.error, OutcomeUnknown):
             self._put_in_doubt = request
-            if self._attempts:
+            if self._attempts and (has_time_left or not self.has_one_timeout):
                 self._attempts -= 1
                 if not request.is_idempotent:
                     self.request = self._get.clone()
@@ -166,7 +179,7 @@ class Update(Generic[V]):
         if request.error is not None and isinstance(request, Get):
             self._check_doubt(request.error)
         if isinstance(request.error, Conflict):
-            limit = "timeout_seconds of the client" if self._retries_conflicts else "attempts"
+            limit = "timeout_seconds of the client" if self.has_one_timeout else "attempts"
             raise Conflict(
                 f"{request.error}. update() gave up after {self._conflicts} conflicting "
                 f"write(s): try again, or raise {limit}. If the value is a number, use add() "
@@ -192,6 +205,40 @@ class Update(Generic[V]):
             ) from error
 
 
+class UpdateClock:
+    """Divides the client's timeout among the requests and pauses of an update."""
+
+    def __init__(self, now: int, timeout_us: int) -> None:
+        self._timeout_us = timeout_us
+        self.deadline = now + timeout_us
+        # Time that the requests get back, because ``merge`` or a large download has taken it.
+        self._credit_us = 0
+        self._reserve_us = timeout_us // RESERVE_DIVISOR
+
+    def restart(self, now: int) -> None:
+        self.deadline, self._credit_us = now + self._timeout_us, 0
+
+    def left_us(self, now: int) -> int:
+        """Return the time that is left for requests."""
+        return self.deadline + self._credit_us - now
+
+    def retry_left_us(self, now: int) -> int:
+        """Return for how much longer a new round may begin."""
+        return min(self.deadline - now, self.left_us(now) - self._reserve_us)
+
+    def note_merge(self, duration_us: int) -> None:
+        self._credit_us += duration_us
+
+    def note_request(self, request: Request[Any], duration_us: int) -> None:
+        # A round consists of two requests.
+        self._reserve_us = max(
+            self._timeout_us // RESERVE_DIVISOR,
+            min(2 * RESERVE_ROUNDS * duration_us, self._timeout_us // 2),
+        )
+        if isinstance(request, Get) and request.answer_bytes >= LARGE_VALUE_BYTES:
+            self._credit_us += min(duration_us, request.answer_bytes * SLOW_LINK_US_PER_BYTE)
+
+
 class Pipeline(Generic[T]):
     """Runs many requests, with a limited number in flight at once.
 
@@ -209,7 +256,9 @@ class Pipeline(Generic[T]):
         requests: Iterable[Request[T] | KvorumError],
         window: int = WINDOW,
         congestion: BulkWindow | None = None,
+        outage: OutageLimit | None = None,
     ) -> None:
+        self._outage = outage
         self._window = window  # The maximum number of requests in flight.
         self._congestion = congestion or BulkWindow()
         self._batch_min = max(1, window // BATCHES_PER_WINDOW)
@@ -245,6 +294,10 @@ class Pipeline(Generic[T]):
             return
         size = self._take_results(now, done)
         window = self._congestion.size(self._window, now)
+        outage = self._outage
+        left_us = None if outage is None else outage.time_left_us()
+        if outage is not None and left_us == 0:
+            self._fail_unsent(outage.error())
         batch: list[Request[T]] = []
         while (
             not self._exhausted
@@ -269,6 +322,8 @@ class Pipeline(Generic[T]):
                 continue
             request: Request[Any] = candidate
             request.waits_for_link = True
+            if left_us is not None:
+                request.timeout = left_us
             self._gets += isinstance(request, Get)
             self._open[len(self._results)] = request
             self._results.append(None)
@@ -280,6 +335,12 @@ class Pipeline(Generic[T]):
         if batch:
             yield batch
 
+    def _fail_unsent(self, error: KvorumError) -> None:
+        held_back = [] if self._next is None else [self._next]
+        for item in chain(held_back, self._source):
+            self._results.append(item if isinstance(item, KvorumError) else error)
+        self._next, self._exhausted = None, True
+
     def _take_results(self, now: int, done: list[bool]) -> int:
         """Collect the results of finished requests, to free their memory.
 
@@ -287,6 +348,8 @@ class Pipeline(Generic[T]):
         size in bytes of the others.
         """
         size, last_sent_at, is_congested = 0, -1, False
+        has_results = any(done)
+        failed: list[Request[Any]] = []
         for index, request in list(self._open.items()):
             if done.pop():
                 last_sent_at = max(last_sent_at, request.sent_at)
@@ -294,6 +357,8 @@ class Pipeline(Generic[T]):
                 error = request.error
                 self._results[index] = error if error is not None else request.outcome()
                 del self._open[index]
+                if error is not None:
+                    failed.append(request)
                 if isinstance(request, Put):
                     self._replaced.discard((request.partition_key, request.sort_key))
                 elif isinstance(request, Get):
@@ -304,6 +369,8 @@ class Pipeline(Generic[T]):
                         self._adapt_window(request.answer_bytes, now - request.sent_at)
             else:
                 size += request.size
+        if has_results and self._outage is not None:
+            self._outage.note_round(failed)
         if is_congested:
             self._congestion.on_congestion(self._window, last_sent_at, now)
         return size

@@ -53,6 +53,8 @@ class BaseRuntime(ABC):
         self.observed_leases = ObservedVersions()
         # The latest lease of each lock, by table and name. Its renewal keeps a held lease alive.
         self.lock_leases: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
+        # The ends of the cleanups that calls have left to the background, with their process ids.
+        self.lease_cleanups: dict[Signal, int] = {}
         # The calls that are acquiring a lock, by process id, table and name. Only the first of them
         # sends requests.
         self.lock_contenders: WeakValueDictionary[tuple[int, str, str], Turns] = (

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import os
 from abc import abstractmethod
 from collections.abc import Iterable
 from typing import Any, TypeVar
 
 from kvorum.client.arguments import V
 from kvorum.client.ops import multi_request, requests
+from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.results import Stored
 from kvorum.client.runtime.base import Pauses
-from kvorum.errors import KvorumError, Throttled
+from kvorum.errors import Conflict, KvorumError, Throttled
 
 T = TypeVar("T")
 
@@ -43,7 +45,13 @@ class Runtime(Pauses):
         """Close all connections. Pending requests fail."""
 
     def save_positions(self) -> None:
-        """Save the positions of all change feeds. Called before the client is closed."""
+        """Save the positions of all change feeds, and let the cleanup of locks finish.
+
+        Called before the client is closed.
+        """
+        for ended, process in list(self.lease_cleanups.items()):
+            if process == os.getpid():  # A fork does not copy the thread that sets the signal.
+                self.wait_for(ended, self.timeout_us)
         for reader in list(self.readers):
             reader.save_or_warn()
 
@@ -62,16 +70,21 @@ class Runtime(Pauses):
         return_exceptions: bool,
         window: int = multi_request.WINDOW,
         waits_for_limits: bool = False,
+        outage: OutageLimit | None = None,
     ) -> list[Any]:
         """Run requests in a pipeline, and return their results in order.
 
         With ``return_exceptions``, a failed request's result is its error. Otherwise the first
         error is raised after all requests have finished. With ``waits_for_limits``, throttled
-        requests are resent for as long as some of them get through.
+        requests are resent for as long as some of them get through. With ``outage``, the remaining
+        requests fail without being sent once no node has responded for the timeout.
         """
         if self.starting_feeds:
+            began = self.now()
             self._wait_for_feeds(self.timeout_us)
-        pipeline = multi_request.Pipeline(batch, window, self.bulk_window)
+            if outage is not None:
+                outage.note_delay(self.now() - began)
+        pipeline = multi_request.Pipeline(batch, window, self.bulk_window, outage)
         call = self.new_call()
         while not pipeline.finished:
             for part in pipeline.refill(self.now(), waits_for_limits):
@@ -87,6 +100,13 @@ class Runtime(Pauses):
             self.wait(call, pipeline.open_requests())
         results = pipeline.results()
         return results if return_exceptions else multi_request.all_succeeded(results)
+
+    def run_bulk(
+        self, batch: Iterable[Request[Any] | KvorumError], return_exceptions: bool
+    ) -> list[Any]:
+        """Run the requests of one of the ``_many`` calls."""
+        outage = OutageLimit(self)
+        return self.run_many(batch, return_exceptions, waits_for_limits=True, outage=outage)
 
     def _resend_throttled(self, batch: list[Request[Any]]) -> bool:
         """Resend the throttled ones among finished requests. Return False if that is hopeless."""
@@ -111,25 +131,35 @@ class Runtime(Pauses):
 
     def run_update(self, update: multi_request.Update[V]) -> Stored[V]:
         """Run the reads and writes of a read-modify-write, with a backoff after conflicts."""
-        deadline = self.now() + self.timeout_us
+        clock = multi_request.UpdateClock(self.now(), self.timeout_us)
         if self.starting_feeds:
             self._wait_for_feeds(self.timeout_us)
         try:
             while True:
-                call = self.new_call()
-                self.submit([update.request], call)
-                self.wait(call, [update.request])
-                error = update.request.error
-                if isinstance(error, Throttled) and update.puts:
+                request, call, sent_at = update.request, self.new_call(), self.now()
+                request.timeout = max(1, clock.left_us(sent_at))
+                self.submit([request], call)
+                self.wait(call, [request])
+                now = self.now()
+                clock.note_request(request, now - sent_at)
+                if isinstance(request.error, Throttled) and update.puts:
                     # Starting over would not help, because the read may use up the limit again.
-                    pause_us = max(error.wait_ms, 1) * 1000
-                    if self.now() + pause_us < deadline:
+                    pause_us = max(request.error.wait_ms, 1) * 1000
+                    if pause_us < clock.retry_left_us(now):
                         self.sleep(pause_us)
                         continue
-                if not update.advance(is_in_time=self.now() < deadline):
+                if not update.advance(
+                    is_in_time=clock.retry_left_us(now) > 0, has_time_left=clock.left_us(now) > 0
+                ):
+                    if update.has_one_timeout and isinstance(request.error, Conflict):
+                        # The caller is promised the conflict at the timeout, and not before.
+                        self.sleep(max(0, clock.deadline - self.now()))
                     return update.outcome()
+                clock.note_merge(self.now() - now)
+                if isinstance(request, requests.Put) and not update.has_one_timeout:
+                    clock.restart(self.now())
                 if update.backoff_us:
-                    left = max(0, deadline - self.now())
-                    self.sleep(min(self.random_below(update.backoff_us), left))
+                    left_us = max(0, clock.retry_left_us(self.now()) // 2)
+                    self.sleep(min(self.random_below(update.backoff_us), left_us))
         finally:
             self.release(update.puts)

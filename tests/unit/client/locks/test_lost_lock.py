@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum.client.locks.lease import LAST_ATTEMPT_US
+from kvorum.client.runtime.call_deadline import SHORTEST_LIMIT_US
 from kvorum.testing import Cluster
 
 SECOND = 1_000_000
@@ -86,7 +86,9 @@ def test_block_keeps_its_object_after_a_loss(cluster):
 
 
 @pytest.mark.parametrize("frozen_after_us", [0, 300_000])
-def test_outage_prolongs_the_timeout_of_acquire_only_by_the_last_attempt(cluster, frozen_after_us):
+def test_short_timeout_of_acquire_ends_with_the_shortest_limit_in_an_outage(
+    cluster, frozen_after_us
+):
     async def main():
         async with kvorum.aconnect() as client:
             began = cluster.now
@@ -95,7 +97,7 @@ def test_outage_prolongs_the_timeout_of_acquire_only_by_the_last_attempt(cluster
             cluster.pause("abc", at_once=True)
             errors = await asyncio.gather(*waiters, return_exceptions=True)
             assert all(isinstance(error, kvorum.Refused) for error in errors)
-            assert cluster.now - began <= 401_000 + LAST_ATTEMPT_US
+            assert cluster.now - began <= SHORTEST_LIMIT_US + 1_000
             cluster.start("abc")
 
     with cluster.client().lock("job"):
