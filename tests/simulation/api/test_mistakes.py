@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.simulator.plans.plan import SECOND, PlannedFault, PlannedWork
 from kvorum.simulator.simulation import checker_of
-from tests.simulation.mistakes import api
+from tests.simulation.mistakes import api, waiting
 from tests.support.api_model.encodings import BINARY, GRANTS
 from tests.support.api_model.simulated import run_program
 from tests.support.api_model.tours import plan_tour, plan_tour_in_partition
@@ -36,6 +36,13 @@ def updates_without_response():
         at = plan.work[-1].at + (3 + plan.seed % 5) * plan.delay
         fault = PlannedFault(at, "reset_client", node=2, duration=3 * SECOND)
         yield replace(plan, client_timeout=2 * SECOND, faults=(fault,))
+
+
+def holder_is_cut_off():
+    """Yield plans in which a client loses its connections while it works under a lock."""
+    for plan in steps_together("lww", "work_under_lock"):
+        at = plan.work[0].at + SECOND // 2
+        yield replace(plan, faults=(PlannedFault(at, "isolate_client", 1, duration=4 * SECOND),))
 
 
 def case(mistake, plans, *checkers, is_long=False):
@@ -86,6 +93,13 @@ MISTAKES = (
         api.lock_has_no_queue,
         list(steps_together("lww", *["work_under_lock"] * 4)),
         "starved",
+        is_long=True,
+    ),
+    case(
+        waiting.lost_lock_keeps_its_turn,
+        list(holder_is_cut_off()),
+        "lock not granted",
+        "unexpected error",
         is_long=True,
     ),
     case(

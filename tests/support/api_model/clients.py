@@ -1,10 +1,13 @@
 """The real blocking client on the simulated network, for the threads of ``threads.py``."""
 
+from functools import partial
 from inspect import iscoroutine
+
+from greenlet import getcurrent
 
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.sync_client import Client
-from kvorum.errors import Refused
+from kvorum.errors import TRANSIENT_ERRORS, Refused
 from kvorum.simulator.runtime.blocking_client import KillableRuntime
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from tests.support.api_model.threads import Event
@@ -34,15 +37,17 @@ class _Runtime(KillableRuntime):
     def submit(self, batch, call):
         if self._threads.is_over:
             raise Refused("the run is over")  # A discarded feed saves its position.
-        wake = self._threads.waker()
+        wake, thread = self._threads.waker(), getcurrent()
 
-        def on_done():
+        def on_done(request):
+            if not isinstance(request.error, TRANSIENT_ERRORS):
+                self._threads.note_response(thread)
             call.settled()
             wake()
 
         def submit(session):
             for request in batch:
-                request.on_done = on_done
+                request.on_done = partial(on_done, request)
                 call.open += 1
                 session.submit(request)
 

@@ -9,7 +9,7 @@ from random import Random
 
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import SEED_RANGE, draw_fault
-from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from tests.support.api_model.calls.all_steps import STEPS
 from tests.support.api_model.model.tables import RECORD_KEYS
 
@@ -30,6 +30,10 @@ STORM_LAYERS = (
     ("isolate_client", "reset_client"),
     ("kill", "power_loss", "pause", "isolate", "cut_pair", "clean_restart"),
 )
+# The steps that hold a lease or wait for seconds, and how often a seed with faults interrupts one.
+LONG_STEPS = ("work_under_lock", "follow", "trigger", "wait")
+assert set(LONG_STEPS) <= STEPS.keys()
+LONG_STEP_OUTAGE_SHARE = 0.7
 # Idle time costs as much as calls do, so most programs are short.
 DURATIONS_SECONDS = (*[1] * 4, *[5] * 6, *[20] * 6, 40, 40, 70, 200)
 BURSTS = (3, 6, 10, 16)
@@ -71,6 +75,7 @@ def draw_program(seed, types=TYPES, kinds=None, members=0):
         plan.faults = _draw_faults(plan, random)
         if random.random() < STORM_SHARE:
             plan = _draw_storm(plan, random, weights)
+        plan.faults = _by_time([*plan.faults, *_draw_outages_of_long_steps(plan, random)])
     return plan
 
 
@@ -139,6 +144,18 @@ def _draw_faults(plan, random):
             fault = replace(fault, duration=_near_a_timeout(plan, random))
         faults.append(fault)
     return _by_time(fault for fault in faults if _is_possible(plan, fault))
+
+
+def _draw_outages_of_long_steps(plan, random):
+    """Cut clients off in the middle of steps. Other faults mostly strike as a step begins."""
+    faults = []
+    for kind in LONG_STEPS:
+        steps = [step for step in plan.work if step.kind == kind]
+        if steps and random.random() < LONG_STEP_OUTAGE_SHARE:
+            step, duration = random.choice(steps), _near_a_timeout(plan, random) + SECOND
+            at = step.at + random.randrange(SECOND)
+            faults.append(PlannedFault(at, "isolate_client", step.client, duration=duration))
+    return faults
 
 
 def _draw_storm(plan, random, weights):

@@ -20,6 +20,14 @@ class Threads:
         self._waiting = {}
         self.is_over = False
 
+    def note_response(self, thread):
+        thread.last_response_at = self._schedule.now
+
+    @property
+    def last_response_at(self):
+        """When a request of the calling thread last had a result other than a transient error."""
+        return getattr(getcurrent(), "last_response_at", 0)
+
     def start(self, function, name=""):
         """Start a thread in a later event. Return an event that is set when it has ended."""
         ended = Event(self)

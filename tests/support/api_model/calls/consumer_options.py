@@ -69,8 +69,6 @@ def _consumer_names(c, *table):
 def resume_consumer(c):
     (name, table, write), (other_name, other, _) = _followed_table(c), _followed_table(c)
     write("a")
-    # The key is to exist on all replicas. A write that is still arriving counts as a change.
-    c.program.sleep(SECOND // 2)
 
     def read(table, consumer, **options):
         return _keys_of(table.follow(consumer, timeout_seconds=IDLE_SECONDS, **options))
@@ -131,7 +129,6 @@ def _delivered(c, table, **options):
 def resume_trigger(c):
     table = own_table(c)
     table["a"] = 1
-    c.program.sleep(SECOND // 2)
     expect("a trigger that skips existing keys", _delivered(c, table, skip_existing=True), [])
     table["b"] = 2
     expect("a resumed trigger", _delivered(c, table), [("b", 2)])

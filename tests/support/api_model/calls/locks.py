@@ -12,7 +12,10 @@ QUEUED_US = SECOND
 # A worker that was ahead in the queue, or was just acquiring the lock, can still come first.
 OVERTAKES_MAX = 2
 LOOP_US = 10 * SECOND
+# A job that is likely to meet a fault, if the program has any.
+LONG_JOB_US = 8 * SECOND
 WAIT_SECONDS = 120
+IDLE_OBJECTS_MAX = 2
 
 
 class LockModel:
@@ -23,6 +26,17 @@ class LockModel:
         self.waiters = {}
         # The time at which the last worker finished.
         self.used_at = 0
+        # By client: the lock objects that earlier workers have left, and that later ones may use.
+        self.idle_objects = {}
+
+    def finish(self, c):
+        """Whatever has happened to a lock object, it can acquire the lock on a healthy cluster."""
+        for locks in self.idle_objects.values():
+            for lock in locks:
+                if not lock.acquire(timeout=WAIT_SECONDS):
+                    raise Mismatch("lock not granted: nobody holds the lock, but acquire() gave up")
+                self.acquired(c, None, lock)
+                _release(c, self, lock, c.now)
 
     def acquired(self, c, worker, lock):
         if any(holder.is_held for holder in self.holders):
@@ -40,13 +54,25 @@ class LockModel:
 @step(NATIVE, weight=0.7)
 def work_under_lock(c):
     model = c.program.parts.setdefault("lock", LockModel())
-    ttl_seconds = c.random.choice((2, 30))
+    if not any(model in table.parts.values() for table in c.program.tables.values()):
+        c.table.parts["lock"] = model
+    idle = model.idle_objects.setdefault(c.client, [])
+    ttl_seconds = c.random.choice((1, 1, 2, 30))
     job_us = c.random.choice((0, 20_000, 300_000, 700_000, 3 * SECOND))
+    if not (model.holders or model.waiters) and c.chance(0.5):
+        job_us = LONG_JOB_US
     worker, end = object(), c.now + LOOP_US
     for _ in range(c.random.choice((1, 1, 3, 15))):
-        if c.now < end:
+        if c.now >= end:
+            break
+        if idle and (len(idle) >= IDLE_OBJECTS_MAX or c.chance(0.5)):
+            lock = idle.pop()
+        else:
             lock = c.client.lock("job", ttl_seconds=ttl_seconds, timeout_seconds=WAIT_SECONDS)
+        try:
             _take_turn(c, model, worker, lock, job_us)
+        finally:
+            idle.append(lock)
 
 
 def _is_excused(c, since):
@@ -87,6 +113,9 @@ def _release(c, model, lock, began):
     if lock in model.holders:
         model.holders.remove(lock)
     model.used_at = c.now
+    # "A lock that was lost can be acquired again, with or without a release in between."
+    if not lock.is_held and c.chance(0.8) and _is_excused(c, began):
+        return
     try:
         lock.release()
     except kvorum.LockLost:

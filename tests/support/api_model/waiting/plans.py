@@ -5,7 +5,7 @@ from random import Random
 
 from kvorum.simulator.plans.generate import SEED_RANGE, draw_fault
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
-from tests.support.api_model.waiting import consumers, crowds, locks
+from tests.support.api_model.waiting import consumers, crowds, locks, outages
 from tests.support.api_model.waiting.scene import STEPS, Scene
 
 SHARE = 0.25  # of all seeds
@@ -13,6 +13,7 @@ WEIGHTS = {
     crowds.burst_on_one_key: 2,
     crowds.steady_rate_across_a_stall: 1,
     crowds.interrupt_calls: 3,
+    outages.cut_off_during_calls: 2,
     locks.crowd_at_a_lock: 4,
     locks.elect_a_leader: 1,
     consumers.write_to_waiting_consumers: 3,
