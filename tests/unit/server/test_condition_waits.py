@@ -9,7 +9,7 @@ def test_condition_is_evaluated_only_after_iterations_and_ends_the_wait():
     async def main():
         waits, results = ConditionWaits(), [False, False, True, False, True, True]
         waiting = asyncio.create_task(waits.until(lambda: results.pop(0), 3600))
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(0)
         assert len(results) == 5
         waits.check()
         waits.check()  # This wakes the task, which finds that the state has changed again.
