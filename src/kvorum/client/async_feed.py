@@ -262,8 +262,10 @@ class AsyncReader(Generic[V]):
         # keeps canceling a slow save would start a new save on every call, and would never receive
         # a change.
         self._save_postponed_until = now + SAVE_RETRY_INTERVAL_US
+        # A save that times out must leave the call some time to fetch changes.
+        available_us = max(1, self._call.limit_left_us // 2)
         try:
-            await self.save(min(SAVE_TIMEOUT_US, self.runtime.timeout_us))
+            await self.save(min(SAVE_TIMEOUT_US, self.runtime.timeout_us, available_us))
         except TRANSIENT_ERRORS as error:
             self._save_postponed_until = self.runtime.now() + SAVE_RETRY_INTERVAL_US
             self._logger.warning(
