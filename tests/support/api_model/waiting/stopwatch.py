@@ -43,12 +43,18 @@ def _timeout_from_progress(timeout_us, arguments):
     return Limits(PROMPT_US, timeout_us, timeout_us)
 
 
+def _record_of(key):
+    """Return the same text for all ways to name a record."""
+    parts = key if isinstance(key, tuple) else (key, b"")
+    return repr([part.encode() if isinstance(part, str) else part for part in parts])
+
+
 def _bulk(timeout_us, arguments):
     """Keys that are sent together share one timeout. Further keys need a node that responds."""
     given = arguments.get("keys", arguments.get("items"))
     if isinstance(given, Sized) and len(given) <= bounds.KEYS_AT_ONCE:
         is_pairs = "items" in arguments and not isinstance(given, Mapping)
-        if len({repr(one[0] if is_pairs else one) for one in given}) == len(given):
+        if len({_record_of(one[0] if is_pairs else one) for one in given}) == len(given):
             return _one_timeout(timeout_us, arguments)
     return Limits(PROMPT_US, timeout_us, after_contact=timeout_us)
 
