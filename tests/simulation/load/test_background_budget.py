@@ -17,12 +17,8 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background_scheduler import (
-    QUIET_US,
-    SAMPLE_WINDOW_US,
-    BackgroundScheduler,
-    Task,
-)
+from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
+from kvorum.protocol.background_share import WINDOW_MAX_US, WINDOW_US
 from kvorum.simulator.faults.membership_changes import join
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
@@ -124,7 +120,9 @@ class LoadedCluster:
         for process in self.world.running:
             # Start as if the cluster had been idle for a long time.
             process.env.latencies.clear()
-            process.node.background._served_at_adjustment = process.node.background._served()
+            background = process.node.background
+            start = background._interval_start
+            background._interval_start = start._replace(requests=background._requests())
 
     def _work(self, kind: str, key: int) -> None:
         self._sent += 1
@@ -291,7 +289,7 @@ def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None
 
     cluster.end_load()
     # The last requests may be too few to evaluate before their sample window ends.
-    cluster.run(SAMPLE_WINDOW_US + QUIET_US)
+    cluster.run(WINDOW_MAX_US + WINDOW_US)
     assert cluster.shares == [cluster.share_max] * 3
 
 

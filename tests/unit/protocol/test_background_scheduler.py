@@ -1,23 +1,27 @@
 """Tests the background budget: small steps, and a time share that is what requests leave free."""
 
+from itertools import count, repeat
+
 import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
-    BUSY_MAX,
-    FULL_SHARE,
     IDLE_STEP_UNITS_MAX,
-    SETTLE_US,
     STEP_UNITS_MAX,
+    STEP_UNITS_MIN,
+    STEP_US,
     BackgroundScheduler,
     Task,
+    take_steps,
 )
+from kvorum.protocol.background_share import BUSY_MAX, FULL_SHARE, WINDOW_US
 from kvorum.protocol.environment import LATENCIES_KEPT, record_latency
 from kvorum.wire.messages import Bottleneck
 from tests.support.fakes.recording import RecordingEnvironment, core_on
 
 SECOND = 1_000_000
 HALF_SECOND = SECOND // 2
+SETTLE_US = 2 * WINDOW_US
 LATENCY_LIMIT_US = NodeConfig().background_latency_limit_ms * 1000
 TARGET_LATENCY_US = LATENCY_LIMIT_US // 4  # For the 90th percentile, as the node measures it.
 LOW_LATENCY_US = TARGET_LATENCY_US // 2
@@ -345,7 +349,12 @@ def test_move_gets_its_share_if_requests_use_the_core(monkeypatch, running_perce
     assert share_when_saturated() < 0.06
 
 
-def test_task_with_deadlines_gets_its_share_although_iterations_are_long(monkeypatch):
+@pytest.mark.parametrize(("requests_us", "least", "most"), [(20_000, 320, 400), (0, 0, 50)])
+def test_task_with_deadlines_gets_its_share_if_requests_make_iterations_long(
+    monkeypatch, requests_us, least, most
+):
+    """Iterations that are late because the node has waited for a core keep their short steps."""
+
     class Expiry(Task):
         has_deadlines, spent = True, 0
 
@@ -354,15 +363,84 @@ def test_task_with_deadlines_gets_its_share_although_iterations_are_long(monkeyp
             return allowance
 
     scenario, expiry, other = SchedulerScenario(), Expiry(), FixedWork(10**9, step_cost=200)
-    monkeypatch.setattr(scenario.env, "cpu_time", lambda: expiry.spent + 10**9 - other.left)
+    env = scenario.env
+    monkeypatch.setattr(env, "cpu_time", lambda: env.busy_us + expiry.spent + 10**9 - other.left)
     scenario.background.wake(expiry)
     scenario.background.wake(other)
     for _ in range(500):
-        scenario.env.latencies.append(LOW_LATENCY_US)
-        scenario.env.now += 20_000
-        scenario.timers.fire(scenario.env.now)
-    assert 0.8 * MAX_SHARE < expiry.spent * FULL_SHARE / (10 * SECOND) <= MAX_SHARE
+        env.latencies.append(LOW_LATENCY_US)
+        env.now += 20_000
+        env.busy_us += requests_us
+        scenario.timers.fire(env.now)
+    assert least < expiry.spent * FULL_SHARE / (10 * SECOND) <= most
     assert len(other.allowances) >= 500
+
+
+class MeasuredWork(Task):
+    """A task whose calls take ``unit_us`` for each unit, and ``call_us`` in addition."""
+
+    def __init__(self, unit_us: float, call_us: int = 0, units_max: int = 10**9) -> None:
+        self.unit_us, self.call_us, self.units_max = unit_us, call_us, units_max
+        self.cpu_us = 0
+        self.allowances: list[int] = []
+        self.scenario = SchedulerScenario()
+        self.scenario.env.cpu_time = lambda: self.cpu_us
+        self.scenario.background.wake(self)
+
+    def work_for(self, allowance: int) -> int:
+        self.allowances.append(allowance)
+        units = min(allowance, self.units_max)
+        self.cpu_us += int(units * self.unit_us) + self.call_us
+        return units
+
+
+@pytest.mark.parametrize(
+    ("unit_us", "call_us", "allowance"), [(0.5, 0, 2000), (10, 0, 100), (1, 3000, STEP_UNITS_MIN)]
+)
+def test_allowance_is_what_fits_into_a_step(unit_us, call_us, allowance):
+    task = MeasuredWork(unit_us, call_us)
+    task.scenario.run(SECOND // 4, LOW_LATENCY_US)
+    assert task.allowances[-1] == pytest.approx(allowance, rel=0.02)
+
+
+def test_a_few_cheap_calls_do_not_make_the_next_step_long():
+    task = MeasuredWork(10)
+    task.scenario.run(100_000, LOW_LATENCY_US)
+    task.unit_us = 0.5
+    task.allowances.clear()
+    task.scenario.run(10_000, LOW_LATENCY_US)
+    assert max(task.allowances[:3]) < 150
+
+
+def test_call_with_little_work_does_not_change_the_allowance():
+    task = MeasuredWork(1, call_us=600, units_max=5)
+    task.scenario.run(100_000, LOW_LATENCY_US)
+    assert len(set(task.allowances)) == 1
+
+
+def test_no_call_starts_in_the_second_half_of_a_step():
+    task = MeasuredWork(1, call_us=590, units_max=5)
+    task.scenario.run(1_000, LOW_LATENCY_US)
+    task.scenario.env.now += 50_000
+    task.scenario.run(20_000, LOW_LATENCY_US)
+    assert max(task.scenario.slices) < STEP_US
+
+
+def test_steps_of_a_node_without_requests_are_twice_as_long():
+    task = MeasuredWork(1)
+    task.scenario.run(SECOND)
+    assert task.scenario.slices[-1] == pytest.approx(2 * STEP_US, rel=0.02)
+
+
+def test_task_that_waits_is_called_once_in_a_step_and_keeps_its_allowance():
+    task = MeasuredWork(0, call_us=5)
+    task.scenario.run(10_000, LOW_LATENCY_US)
+    assert task.allowances == task.allowances[:1] * 10
+
+
+@pytest.mark.parametrize(("each_us", "cost"), [(0, 100), (STEP_US // 4, 40)])
+def test_generator_runs_until_its_allowance_or_the_time_of_a_step_is_used_up(each_us, cost):
+    assert take_steps(repeat(10), 100, count(0, each_us).__next__) == cost
 
 
 class AwaitedWork(FixedWork):

@@ -209,7 +209,9 @@ class Planner(Task):
             self._has_news = False
             if self._controller.may_plan():
                 self.plan()
-        return 0 if self._round is None else take_steps(self._round, allowance)
+        if self._round is None:
+            return 0
+        return take_steps(self._round, allowance, self._core.env.cpu_time)
 
     def plan(self) -> None:
         """Start computing the next topology.

@@ -116,7 +116,9 @@ class ProgressReporter(Task):
 
     @override
     def work_for(self, allowance: int) -> int:
-        return 0 if self._report is None else take_steps(self._report, allowance)
+        if self._report is None:
+            return 0
+        return take_steps(self._report, allowance, self._core.env.cpu_time)
 
     def _build_report(self) -> Iterator[int]:
         """Examine all moving partitions and send the result to the planner, yielding the costs."""

@@ -50,7 +50,6 @@ from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.anti_entropy.repair_batch import Deliveries, RepairBatch
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
-    FULL_SHARE,
     RECORD_READ,
     RECORD_RECEIVED,
     RECORD_SENT,
@@ -58,6 +57,7 @@ from kvorum.protocol.background_scheduler import (
     RUN_SENT,
     BackgroundScheduler,
 )
+from kvorum.protocol.background_share import FULL_SHARE
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
