@@ -45,10 +45,11 @@ COMPILED: Final = {
     " record stored_record version_vector",
     "protocol": "actions clock_monitor core disk_space durability_queue environment feature node"
     " outcomes peer_features prefetch_plans prefetch_queues request_handlers shared_state timers",
-    "protocol/connections": "fair_queue held_acks inbound outbound peer_connector session",
+    "protocol/connections": "fair_queue inbound input_pacing outbound peer_connector session",
     "protocol/health": "conditions detection",
-    "protocol/replicas": "dead_ranges due_index merge_remote reap_generations record_sender"
-    " record_store read_checks scanner table_scanner table_positions table_stats version_writer",
+    "protocol/replicas": "dead_ranges due_index merge_remote partition_state"
+    " reap_generations record_sender record_store read_checks scanner table_scanner table_positions"
+    " table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"
     " deduplication forward get put put_order"
     " put_replication quorum_read range_chunks replica_handler replica_set validation",

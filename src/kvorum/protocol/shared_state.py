@@ -89,8 +89,6 @@ class SharedState:
         self.caller_policy = CallerPolicy()  # A secure node's connection layer replaces this.
         # Closes all inbound connections. Set by the connection layer.
         self.close_inbound: Callable[[], None] = _ignore
-        # Queues the acks that wait for a sync. Set by the connection layer.
-        self.release_held_acks: Callable[[], None] = _ignore
         # Functions that receive the table's name and the partition key of each client request, and
         # whether it is a write (``key_observers.py``). The list is empty while nobody counts keys.
         self.key_observers: list[Callable[[str, bytes, bool], None]] = []

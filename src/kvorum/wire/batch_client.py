@@ -9,8 +9,7 @@ connection.
 
 When the peer has synced its WAL, it sends a *sync ack* with a batch number, which confirms that the
 writes of all batches up to that number are on disk. Sync acks are sent only if a request is waiting
-for one. If that applies to all operations of a batch, the peer may delay its response briefly, in
-order to send both frames together (``protocol/connections/held_acks.py``).
+for one.
 
 A response can be much larger than its batch. Once a response frame has reached
 ``RESPONSE_BYTES_MAX``, the remaining gets receive the status ``LATER``, and the sender retries
@@ -61,9 +60,7 @@ OP_CROSS_REGION_PUT: Final = 8
 
 # Flag of a batch: the sender wants a second acknowledgment (sync ack) once the writes are on disk.
 WANTS_SYNC_ACK: Final = 1
-# Flag of a batch: all its operations want the sync ack, so the response may wait for a quick sync.
-# Older nodes ignore this flag.
-RESPONSE_CAN_WAIT: Final = 2
+# Nodes of 0.5.0 may also set the flag 2, which allows a delayed response. It is ignored.
 # Flag of a response: the receiver will not send the requested acknowledgment that the writes are on
 # disk.
 NO_SYNC_ACK: Final = 1
@@ -286,7 +283,6 @@ class Link:
         "_frames",
         "_handlers",
         "_in_use",
-        "_is_urgent",
         "_late_until",
         "_number",
         "_parts",
@@ -388,7 +384,6 @@ class Link:
         self._handlers: list[ReplyHandler] = []
         self._bytes = 0
         self._wants_sync_ack = False
-        self._is_urgent = False  # Whether an operation of the current batch waits for no sync ack.
 
     @property
     def unanswered_bytes(self) -> int:
@@ -556,8 +551,6 @@ class Link:
         handlers.append(handler)
         if handler.wants_disk:
             self._wants_sync_ack = True
-        else:
-            self._is_urgent = True
         self._bytes = size
         if size >= self.batch_bytes_max or len(handlers) >= COUNT_MAX:
             self._close_batch()
@@ -607,9 +600,7 @@ class Link:
         """Turn the operations that have been collected so far into a frame."""
         count = len(self._handlers)
         self._number = (self._number + 1) & BATCH_NUMBER_MASK
-        flags = 0
-        if self._wants_sync_ack:
-            flags = WANTS_SYNC_ACK if self._is_urgent else WANTS_SYNC_ACK | RESPONSE_CAN_WAIT
+        flags = WANTS_SYNC_ACK if self._wants_sync_ack else 0
         batch = Batch(self._number, self._handlers, self._bytes, self._wants_sync_ack)
         head = pack_head(BATCH, flags, count, self._number)
         self._frames.append(b"".join([pack_length(HEAD_BYTES + self._bytes), head, *self._parts]))
@@ -618,7 +609,7 @@ class Link:
         self._parts = []
         self._handlers = []
         self._bytes = 0
-        self._wants_sync_ack = self._is_urgent = False
+        self._wants_sync_ack = False
 
     def take_frames(self, now: int) -> list[bytes]:
         """Remove and return the queued frames, for sending at the end of a loop iteration."""
@@ -836,7 +827,7 @@ class Link:
         self._parts = []
         self._handlers = []
         self._bytes = 0
-        self._wants_sync_ack = self._is_urgent = False
+        self._wants_sync_ack = False
         self._capacity = -1
         handlers = [handler for batch in batches for handler in batch.handlers] + handlers
         waiting = {handler for _, handler in self.waiters}

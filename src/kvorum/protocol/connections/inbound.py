@@ -29,7 +29,7 @@ from kvorum.model.users import OWNER
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Access, Caller
 from kvorum.protocol.connections.fair_queue import Backlog, FairQueue
-from kvorum.protocol.connections.held_acks import HeldAcks
+from kvorum.protocol.connections.input_pacing import PACED_BATCH_BYTES_MIN, InputPacing
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.protocol.connections.shares import ConnectionShares
 from kvorum.protocol.prefetch_queues import FrameGate
@@ -90,10 +90,10 @@ class InboundSessions:
         self.open: dict[InboundSession, None] = {}
         self.clients = ConnectionShares(node)  # The established sessions of clients.
         self.queue = FairQueue(node)
+        self.pacing = InputPacing(node.timers)
         # The sessions whose member is waiting for a sync ack, which confirms that its writes are on
         # this node's disk.
         self.awaiting_sync_ack: dict[InboundSession, None] = {}
-        self.held_acks = HeldAcks(node.timers)
         # Number of client connections, including those of members that forward requests.
         self.client_count = 0
         self.member_count = 0  # Number of connections from members, in any role.
@@ -102,7 +102,6 @@ class InboundSessions:
         self.access: Access | None = None
         node.on_new_owners = self.notify_clients
         node.close_inbound = self.close_established
-        node.release_held_acks = self.held_acks.release_all
 
     def notify_clients(self) -> None:
         """Send the topology's epoch to the clients that subscribed to changes."""
@@ -179,7 +178,6 @@ class InboundSession(ConnectionSession):
         "_hello",
         "_role",
         "_sessions",
-        "_unsynced_since",
         "active_at",
         "caller",
         "held",
@@ -192,8 +190,6 @@ class InboundSession(ConnectionSession):
         self._role = _UNIDENTIFIED
         self._hello: Hello | None = None
         self._batches: BatchServer | None = None
-        # Since when the member has been waiting for its next sync ack, or -1 if it is not waiting.
-        self._unsynced_since = -1
         # The gate exists only while frames are waiting for their records to be prefetched.
         self._gate: FrameGate | None = None
         # The authenticated user, or None if the other side is a member or needs no credentials.
@@ -248,8 +244,12 @@ class InboundSession(ConnectionSession):
                     )
                 if self._awaits_disk(payloads, handled):
                     break
-                response = batches.on_batch(payload)
-                self._sessions.held_acks.send(connection, response, batches.response_can_wait)
+                is_paced, bulk_puts = len(payload) >= PACED_BATCH_BYTES_MIN, node.env.bulk_puts
+                if is_paced and not self._sessions.pacing.may_begin(connection):
+                    break
+                connection.send(batches.on_batch(payload))
+                if is_paced and node.env.bulk_puts != bulk_puts:
+                    self._sessions.pacing.charge()
                 if node.replica.saw_newer_topology:
                     self._fetch_topology()
                 handled += 1
@@ -317,7 +317,7 @@ class InboundSession(ConnectionSession):
         return connection.large_output + connection.awaited_bytes > connection.output_bytes_max
 
     def _hold(self, payloads: list[bytes]) -> None:
-        """Postpone these requests, which wait for the disk or for output to be sent."""
+        """Postpone these frames, which wait for the disk, their turn, or the sending of output."""
         self.held = payloads
         if self._gate is None or not self._gate.wants_more(payloads):
             self.connection.pause_reading()
@@ -377,10 +377,15 @@ class InboundSession(ConnectionSession):
         assert hello is not None
         assert hello.start is not None
         self.node.handshakes.on_control(hello.member, hello.start)
-        for payload in payloads:
+        pacing = self._sessions.pacing
+        for index, payload in enumerate(payloads):
+            if not pacing.may_begin(self.connection):
+                self._hold(payloads[index:])
+                return
             reply = self.node.on_control(hello.member, decode_control(payload))
             if reply is not None:
                 self.connection.send(encode(reply))
+            pacing.charge()
 
     def send_sync_ack(self, durable_position: int) -> None:
         """Tell the member which of its writes are now on disk, and track whether any are not."""
@@ -388,18 +393,13 @@ class InboundSession(ConnectionSession):
         assert batches is not None
         if not batches.has_pending_sync_acks():
             return
-        sessions, now = self._sessions, self.node.env.now
         frame = batches.take_sync_ack(durable_position)
         if frame:
-            sessions.held_acks.send(self.connection, frame, False)
-            if self._unsynced_since >= 0:
-                sessions.held_acks.on_synced(now - self._unsynced_since)
-            self._unsynced_since = -1
-        if not batches.has_pending_sync_acks():
-            sessions.awaiting_sync_ack.pop(self, None)
-        elif self._unsynced_since < 0:
-            self._unsynced_since = now
-            sessions.awaiting_sync_ack[self] = None
+            self.connection.send(frame)
+        if batches.has_pending_sync_acks():
+            self._sessions.awaiting_sync_ack[self] = None
+        else:
+            self._sessions.awaiting_sync_ack.pop(self, None)
 
     # The handshake.
 
@@ -648,7 +648,6 @@ class InboundSession(ConnectionSession):
                 sessions.access.audit.on_closed(self.connection)
         elif self._role == _BATCHES:
             sessions.awaiting_sync_ack.pop(self, None)
-            sessions.held_acks.take(self.connection)
         elif self._role == _CONTROL:
             assert self._hello is not None
             assert self._hello.start is not None

@@ -189,7 +189,6 @@ class RefusedWrites:
             return
         self._position = position
         node.when_durable.on_log_refused()
-        node.release_held_acks()  # This adds their connections to ``unsent``.
         for connection in list(unsent):
             if connection.confirms_writes:
                 connection.abort()
