@@ -84,11 +84,13 @@ class TopologySync:
 
     def topology_since(self, epoch: int) -> TopologyPush | TopologyDelta:
         """Return a message that updates a member from ``epoch`` to the newest topology."""
-        if epoch not in self._members or self.newest.format < TOPOLOGY_FORMAT:
+        # This node may have skipped ``epoch``. The diff from an earlier one then applies too.
+        base = max([known for known in self._members if known <= epoch], default=0)
+        if not base or epoch >= self.newest.epoch or self.newest.format < TOPOLOGY_FORMAT:
             return TopologyPush(encode_topology(self.newest))
-        change = self._changes.get(epoch)
+        change = self._changes.get(base)
         if change is None:
-            change = self._changes[epoch] = make_change(epoch, self._members[epoch], self.newest)
+            change = self._changes[base] = make_change(base, self._members[base], self.newest)
         return change
 
     def learn_topology(self, document: bytes) -> None:

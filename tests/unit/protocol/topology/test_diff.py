@@ -92,6 +92,17 @@ def test_full_topology_is_sent_only_to_members_that_cannot_use_a_diff() -> None:
     assert not response.document
 
 
+def test_member_at_an_epoch_that_the_sender_has_skipped_gets_a_diff() -> None:
+    _, joined, filled, turned, settled, *_ = some_epochs()
+    sender, receiver = node_at(joined), node_at(joined)
+    sender.learn(settled)
+    receiver.learn(filled, turned)
+    change = sender.node.topology_sync.topology_since(turned.epoch)
+    assert isinstance(change, TopologyDelta)
+    assert receiver.node.on_control(2, change) is None
+    assert receiver.node.topology_sync.newest == settled
+
+
 def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None:
     _, joined, filled, turned, settled, *_ = some_epochs()
     last = with_entry(settled, 6, owners=(4, 1, 2), fallbacks=())
