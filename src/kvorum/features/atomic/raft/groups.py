@@ -63,6 +63,8 @@ START_INDEX_MAX: Final = 1 << 52
 # from at most this many groups, so that the batch does not stall its receiver.
 DEFERRED_US_MAX: Final = 25_000
 DEFERRING_LEADERS_MAX: Final = 64
+# Opening more logs than this for one report of terms would hold up requests.
+OPENED_AT_ONCE_MAX: Final = 128
 
 
 class RaftGroups:
@@ -475,6 +477,7 @@ class RaftGroups:
         created, because that member waits for the owners to elect a leader.
         """
         core = self._core
+        is_slow_to_open = core.store.buffer.is_cold or len(report.terms) > OPENED_AT_ONCE_MAX
         for partition, term in report.terms:
             if not 0 <= partition < self.ring.partitions:
                 continue
@@ -494,9 +497,9 @@ class RaftGroups:
                 # replaced. It therefore cannot have lost the partition's Raft log.
                 continue
             state = self._stored_states.get(partition, b"")
-            if core.store.buffer.is_cold and is_stored_as_voting(state):
-                # Opening all logs here would stall the node for seconds. The periodic check opens
-                # them after threads have read them.
+            if is_slow_to_open and is_stored_as_voting(state):
+                # Opening all logs here would stall the node, for seconds if they are not in memory.
+                # The periodic check opens them in batches, after threads have read them.
                 self._reported_terms[partition] = max(term, self._reported_terms.get(partition, 0))
                 self.active_logs[partition] = None
             else:

@@ -15,6 +15,7 @@ from kvorum.storage.prefetch import Wait
 from kvorum.wire.messages.raft import RaftTerms
 from tests.support.fakes.cold_disk import ColdDisk
 from tests.support.fakes.recording import OneNode
+from tests.support.members import some_topology
 from tests.support.records import dot, value
 
 TERM, LATER_TERM = make_generation(1, 2), make_generation(5, 2)
@@ -82,3 +83,20 @@ def test_heartbeat_waits_until_a_thread_has_read_its_log() -> None:
     assert (wait.pending, groups.is_loaded(0)) == (1, False)
     disk.finish()
     assert not wait.pending
+
+
+def test_many_reported_logs_are_opened_by_the_periodic_check_even_from_memory() -> None:
+    harness, partitions = OneNode(topology=some_topology(3, partitions=256)).connect(), range(256)
+    for partition in partitions:
+        log = harness.node.feature(AtomicTables).groups.open(partition)
+        log.is_voting = True
+        log.enter_term(TERM)
+    assert harness.store.close_clean(0)
+    harness.start()
+    groups = harness.node.feature(AtomicTables).groups
+    groups.on_terms(2, RaftTerms([(partition, TERM) for partition in partitions]))
+    assert not any(map(groups.is_loaded, partitions))
+    harness.node.feature(AtomicTables).upkeep.check_logs()
+    for _ in partitions:
+        harness.advance(CHECK_PAUSE_US)
+    assert all(map(groups.is_loaded, partitions))
