@@ -26,6 +26,7 @@ from kvorum.server.condition_waits import ConditionWaits
 from kvorum.server.disk.flush_threads import FlushThreads
 from kvorum.server.disk.read_threads import ReadThreads
 from kvorum.server.environment import ServerEnvironment
+from kvorum.server.garbage_collection import YOUNG_INTERVAL_US, collect_young_objects
 from kvorum.server.net.connection import Listener
 from kvorum.server.stalls import CPU_READ_INTERVAL_US, PAUSE_US, STALL_US, StallReporter
 from kvorum.wire.put_deadlines import CLOCK_AGE_MAX_US
@@ -62,7 +63,7 @@ class NodeDriver:
         self.lags = OperationCounts().durations
         self._stalls = StallReporter(node)
         self._ended_at = node.env.now  # When the last iteration ended.
-        self._cpu_read_due = 0  # A value of ``Environment.busy_us``.
+        self._cpu_read_due = self._collection_due = 0  # Values of ``Environment.busy_us``.
         # A timer fires in every probe interval, so a longer time between iterations is a stall.
         self._gap_max_us = node.config.probe_interval_ms * 1000 + STALL_US
         self.resumed_at = 0  # When the last such stall ended, or 0.
@@ -144,6 +145,9 @@ class NodeDriver:
         self._schedule_timer(ended_at)
         if self._waiting:
             self.waits.check()
+        if env.busy_us >= self._collection_due:
+            self._collection_due = env.busy_us + YOUNG_INTERVAL_US
+            collect_young_objects()
 
     def _sends_before_step(self) -> bool:
         """Return whether to leave the timers to the next iteration, which follows at once.

@@ -3,7 +3,12 @@
 import gc
 import weakref
 
-from kvorum.server.garbage_collection import FULL_INTERVAL_US, schedule_full_collections
+from kvorum.server.garbage_collection import (
+    FULL_INTERVAL_US,
+    YOUNG_OBJECTS_MIN,
+    collect_young_objects,
+    schedule_full_collections,
+)
 from tests.support.fakes.recording import OneNode
 
 
@@ -25,3 +30,18 @@ def test_old_reference_cycle_is_freed_in_every_interval():
         node.env.now += FULL_INTERVAL_US
         node.advance()
         assert reference() is None
+
+
+def test_young_objects_are_collected_only_if_there_are_enough():
+    gc.collect()
+    gc.disable()
+    try:
+        reference = weakref.ref(Cycle())
+        collect_young_objects()
+        assert reference() is not None
+        for _ in range(YOUNG_OBJECTS_MIN):
+            Cycle()
+        collect_young_objects()
+        assert reference() is None
+    finally:
+        gc.enable()

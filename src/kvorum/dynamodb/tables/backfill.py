@@ -17,6 +17,7 @@ ignore orphaned entries.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -36,7 +37,7 @@ from kvorum.dynamodb.store.index_maintenance import (
     entry_key_in,
 )
 from kvorum.dynamodb.store.pending_write import ItemWrite
-from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
+from kvorum.dynamodb.store.table_scan import ROWS_PER_YIELD, ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
@@ -243,6 +244,11 @@ class _Findings:
         self.claims: list[Claim] = []
         self.locks: list[tuple[StorageKey, Lock]] = []
 
+    def extend(self, other: "_Findings") -> None:
+        self.writes += other.writes
+        self.claims += other.claims
+        self.locks += other.locks
+
 
 def _visit_items(
     call: ApiCall, record: TableRecord, start: str, duration: int
@@ -259,9 +265,13 @@ def _visit_items(
     values: list[bytes] = []
 
     def update_batch() -> Steps[None]:
-        findings = yield from call.compute(
-            b"".join(values), lambda: _examine(table, indexes, sets_expiry, values)
-        )
+        findings = _Findings()
+        for first in range(0, len(values), ROWS_PER_YIELD):
+            part = values[first : first + ROWS_PER_YIELD]
+            examine = partial(_examine, table, indexes, sets_expiry, part)
+            findings.extend((yield from call.compute(b"".join(part), examine)))
+            if len(values) > ROWS_PER_YIELD:
+                yield from call.pause(0)
         yield from restore_claims(call, findings.claims)
         for key, lock in findings.locks:
             yield from unlock(call, table.id, key, lock.decision, lock.at)

@@ -41,9 +41,9 @@ def conditions_of(core: Core) -> Conditions:
     conditions.detect(Condition.UNCONFIRMED_COPY, awaits_witness)
     partitions.on_change = conditions.changed
     for condition, applies in {
-        Condition.DAMAGED_AND_BEHIND: lambda number: is_damaged() and partitions.behind[number] > 0,
+        Condition.DAMAGED_AND_BEHIND: lambda number: partitions.behind[number] > 0 and is_damaged(),
         Condition.INCOMPLETE: lambda number: not partitions.get(number).complete,
-        Condition.LOST_RECORDS: lambda number: is_damaged() and not partitions.get(number).complete,
+        Condition.LOST_RECORDS: lambda number: not partitions.get(number).complete and is_damaged(),
         Condition.DISK_EXHAUSTED: space.sits_out,
     }.items():
         conditions.poll(condition, applies)
