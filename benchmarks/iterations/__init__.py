@@ -1,0 +1,1 @@
+"""The CPU time and the waits of each iteration of a node's event loop, during each job."""
