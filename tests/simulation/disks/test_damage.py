@@ -255,6 +255,19 @@ def test_old_row_does_not_revive_a_deleted_key(lab):
     assert not table.get("k", r=3)
 
 
+def test_old_row_of_a_dropped_table_does_not_stay_in_damaged_files(lab):
+    key = lab.key("accounts")
+    lab.client.drop_table("accounts")
+    lab.flush()
+    lab.flush()
+    assert key not in lab.machine("b").engine.records
+    lab.cluster.kill("c")  # This postpones the refill.
+    lab.damage("b", key, "old")
+    lab.verify("b", key)
+    assert lab.machine("b").repair.report.is_in_place
+    assert lab.node("b").store.get(key) is None
+
+
 @pytest.mark.parametrize("row", ["vote", "last entry"])
 def test_node_that_has_lost_a_row_of_its_raft_state_refills(lab, row):
     # The write-ahead log would restore the row if the last flush had not deleted its segment yet.

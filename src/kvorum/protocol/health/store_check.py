@@ -24,6 +24,7 @@ from contextlib import suppress
 from itertools import compress
 from typing import Final
 
+from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start, leaves_between
 from kvorum.model.wrong_leaf import WrongLeaf
@@ -143,7 +144,10 @@ def _salvage(core: Core, leaf: int, rows: Rows | None, is_masked: bool) -> None:
     store.drop_range(low, high)
     trees.clear(leaf, leaf + 1)
     for key, stored in rows:
-        core.records.write(key, None, stored)
+        # The cleanup of a dropped table may have finished, and no peer would accept its records.
+        table = core.registry.by_id(table_id_of(key))
+        if table is None or not table.dropped:
+            core.records.write(key, None, stored)
     core.records.table_stats.is_estimate = True
 
 
