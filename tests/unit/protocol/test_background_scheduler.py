@@ -7,6 +7,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
     IDLE_STEP_UNITS_MAX,
+    LONG_STEP_US,
     STEP_UNITS_MAX,
     STEP_UNITS_MIN,
     STEP_US,
@@ -14,8 +15,9 @@ from kvorum.protocol.background_scheduler import (
     Task,
     take_steps,
 )
-from kvorum.protocol.background_share import BUSY_MAX, FULL_SHARE, WINDOW_US
+from kvorum.protocol.background_share import BUSY_MAX, FULL_SHARE, INTERVAL_US, WINDOW_US
 from kvorum.protocol.environment import LATENCIES_KEPT, record_latency
+from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.wire.messages import Bottleneck
 from tests.support.fakes.recording import RecordingEnvironment, core_on
 
@@ -395,7 +397,8 @@ class MeasuredWork(Task):
 
 
 @pytest.mark.parametrize(
-    ("unit_us", "call_us", "allowance"), [(0.5, 0, 2000), (10, 0, 100), (1, 3000, STEP_UNITS_MIN)]
+    ("unit_us", "call_us", "allowance"),
+    [(0.5, 0, 2000), (10, 0, 100), (1, 3000, STEP_UNITS_MIN)],
 )
 def test_allowance_is_what_fits_into_a_step(unit_us, call_us, allowance):
     task = MeasuredWork(unit_us, call_us)
@@ -441,6 +444,94 @@ def test_task_that_waits_is_called_once_in_a_step_and_keeps_its_allowance():
 @pytest.mark.parametrize(("each_us", "cost"), [(0, 100), (STEP_US // 4, 40)])
 def test_generator_runs_until_its_allowance_or_the_time_of_a_step_is_used_up(each_us, cost):
     assert take_steps(repeat(10), 100, count(0, each_us).__next__) == cost
+
+
+def test_task_that_has_become_dearer_soon_has_short_steps_again():
+    task = MeasuredWork(0.5)
+    task.scenario.run(SECOND // 4, LOW_LATENCY_US)
+    task.unit_us = 2
+    task.allowances.clear()
+    task.scenario.run(SECOND // 10, LOW_LATENCY_US)
+    assert task.allowances[3] < 700
+
+
+def test_allowance_of_a_very_cheap_task_is_bounded():
+    class Cheap(MeasuredWork):
+        def work_for(self, allowance: int) -> int:
+            return super().work_for(allowance) - 1  # The whole allowance would mean a wait.
+
+    task = Cheap(0.01)
+    task.scenario.run(20_000, LOW_LATENCY_US)
+    assert max(task.allowances) == IDLE_STEP_UNITS_MAX
+
+
+def test_step_ends_when_a_task_waits_for_a_read_thread(monkeypatch):
+    scenario, task = SchedulerScenario(), FixedWork(10**9)
+    waits = property(lambda _: len(task.allowances))
+    monkeypatch.setattr(WriteBuffer, "background_waits", waits)
+    scenario.background.wake(task)
+    scenario.run(10_000, LOW_LATENCY_US)
+    assert len(task.allowances) == 10
+
+
+def test_delay_earns_the_budget_of_one_interval_at_most():
+    scenario, task = SchedulerScenario(), FixedWork(10**9)
+    scenario.background.wake(task)
+    scenario.env.now += 4 * INTERVAL_US
+    scenario.run(1_000, LOW_LATENCY_US)
+    assert task.allowances[0] == STEP_UNITS_MAX + INTERVAL_US * MAX_SHARE // FULL_SHARE
+
+
+def test_budget_from_a_delay_is_not_kept_for_later_work():
+    scenario, later = SchedulerScenario(), FixedWork(10**9)
+    scenario.background.wake(FixedWork(10))
+    scenario.env.now += INTERVAL_US // 2
+    scenario.run(1_000, LOW_LATENCY_US)
+    scenario.background.wake(later)
+    scenario.run(1_000, LOW_LATENCY_US)
+    assert later.allowances[0] < 3 * STEP_UNITS_MAX
+
+
+def test_budget_of_an_idle_node_ends_with_the_first_request():
+    scenario, task = SchedulerScenario(), FixedWork(10**9, step_cost=1)
+    scenario.background.wake(task)
+    scenario.run(SECOND + INTERVAL_US // 2)
+    task.allowances.clear()
+    scenario.run(1_000, LOW_LATENCY_US)
+    assert task.allowances[0] < 2 * STEP_UNITS_MAX
+
+
+def test_iterations_between_two_steps_are_left_to_requests():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10**9, step_cost=1))
+    scenario.run(10_000, LOW_LATENCY_US)
+    assert scenario.timers.next_deadline() == scenario.env.now + STEP_US // 2
+
+
+@pytest.mark.parametrize(
+    ("has_deadlines", "is_moving", "iteration_us", "longest_us"),
+    [
+        (True, False, 4_000, STEP_US),
+        (True, False, 90_000, LONG_STEP_US),
+        (False, True, 90_000, LONG_STEP_US),
+        (False, False, 90_000, STEP_US),
+    ],
+)
+def test_only_urgent_work_in_long_iterations_has_longer_steps_and_they_are_bounded(
+    has_deadlines, is_moving, iteration_us, longest_us
+):
+    task = MeasuredWork(1)
+    env, background = task.scenario.env, task.scenario.background
+    env.cpu_time = lambda: task.cpu_us + env.busy_us
+    task.has_deadlines, background.is_moving = has_deadlines, is_moving
+    for _ in range(100):
+        env.latencies.append(LOW_LATENCY_US)
+        env.now += iteration_us
+        env.busy_us += iteration_us
+        before = task.cpu_us
+        task.scenario.timers.fire(env.now)
+        task.scenario.slices.append(task.cpu_us - before)
+    assert max(task.scenario.slices) == pytest.approx(longest_us, rel=0.1)
 
 
 class AwaitedWork(FixedWork):
