@@ -24,9 +24,11 @@ from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.disk.datadir import STORE_FOLDER, used_folder
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.server.disk.stored_node import stored_identity
-from kvorum.storage.engine import Engine, Rows
+from kvorum.storage.engine import SCAN_BYTES, Rows
 from kvorum.storage.expected_rows import SECTION
 from kvorum.storage.identity import CHECKPOINT_FILE
+from kvorum.storage.layout import RecordLayout
+from kvorum.storage.store import load_layout
 from kvorum.storage.summary import Changes, RecordChange, Summary, SummaryReplay, SummaryWriter
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
 
@@ -41,7 +43,10 @@ class _StoppedNode:
         # The next start would prefer the checkpoint's Merkle trees to those of the summary.
         (directory / STORE_FOLDER / CHECKPOINT_FILE).unlink()
         self.engine = open_engine(identity.engine, str(used_folder(directory, identity.engine)), "")
-        replay = SummaryReplay(WriteBuffer(self.engine), 0)
+        buffer = WriteBuffer(self.engine)
+        load_layout(buffer, identity)
+        self.layout = buffer.layout
+        replay = SummaryReplay(buffer, 0)
         replay.read_summary([self._nonce])
         assert replay.stored is not None
         self.summary, self._position = replay.stored, replay.position
@@ -65,10 +70,10 @@ def add_copies(
 
     def write() -> Changes:
         partitions = len(topology.partitions)
-        for done, rows in enumerate(_copies(topology, nodes[0].engine, data, numbers), 1):
+        for done, rows in enumerate(_copies(topology, nodes[0].layout, data, numbers), 1):
             checked = [(key, add_checksum(key, stored)) for key, stored in rows]
             for node in nodes:
-                node.engine.commit([], [], checked)
+                node.layout.commit([], checked)
             yield from (RecordChange(key, None, stored) for key, stored in rows)
             if 4 * done % partitions == 0:
                 on_progress(f"{done} of {partitions} partitions are filled")
@@ -81,10 +86,12 @@ def add_copies(
             node.replace_summary(summary)
 
 
-def _copies(topology: Topology, engine: Engine, data: DataSet, numbers: range) -> Iterator[Rows]:
+def _copies(
+    topology: Topology, layout: RecordLayout, data: DataSet, numbers: range
+) -> Iterator[Rows]:
     """Yield the new records of each partition."""
     shift = partition_shift(len(topology.partitions))
-    key, sample = _original(engine, 0, shift)
+    key, sample = _original(layout, 0, shift)
     table_id, prefix = table_id_of(key), NAME.sub(b"", partition_key_of(sample))
 
     def key_of(name: bytes) -> bytes:
@@ -94,7 +101,7 @@ def _copies(topology: Topology, engine: Engine, data: DataSet, numbers: range) -
     for number in numbers:
         by_partition[partition_of_key(key_of(name_of(number).encode()), shift)].append(number)
     for partition, members in enumerate(by_partition):
-        _, original = _original(engine, partition, shift)
+        _, original = _original(layout, partition, shift)
         old_name = partition_key_of(original).removeprefix(prefix)
         head, tail = data.around_value(original)
         names = [name_of(number).encode() for number in members]
@@ -103,9 +110,9 @@ def _copies(topology: Topology, engine: Engine, data: DataSet, numbers: range) -
         ]
 
 
-def _original(engine: Engine, partition: int, shift: int) -> tuple[bytes, bytes]:
+def _original(layout: RecordLayout, partition: int, shift: int) -> tuple[bytes, bytes]:
     """Return the engine key of a record of the table, and the record as a replica receives it."""
-    for key, row in engine.scan(*partition_range(partition, shift), 1000):
+    for key, row in layout.scan([partition_range(partition, shift)], 1000, False, SCAN_BYTES, b""):
         stored = strip_checksum(key, row)
         if NAME.search(partition_key_of(stored)):
             return key, with_local_dot(stored, NO_LOCAL_DOT)

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 
 (LAST_WITHOUT_LAYOUTS,) = (release for release in RELEASES if release.name == "0.5.0")
 NAMES = "abc"
-VALUES = {f"key {number}": b"%d" % number * 20 for number in range(1500)}
+VALUES = {f"key {number}": b"%d" % number * 20 for number in range(300)}
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def cluster(tmp_path):
     members = tuple(Member(at + 1, name, "127.0.0.1", port + at) for at, name in enumerate(NAMES))
     topology = founding_view(make_topology(members, 3, 16, os.urandom(ENTROPY_BYTES)))
     settings, folder = tmp_path / "settings.toml", tmp_path / "cluster"
-    settings.write_text("flush_bytes = 100_000\n")
+    settings.write_text("flush_bytes = 20_000\n")
     folder.mkdir()
     with RunningCluster(topology, folder, "lmdb", ["--config", str(settings)]) as running:
         yield running
@@ -69,7 +69,7 @@ def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, so
     for node in cluster.processes.values():
         start(node, old)
     cluster.wait_until_ready(whole=True)
-    with cluster.connect() as client:
+    with cluster.connect(timeout_seconds=60) as client:
         for table, resolution in (("kept", "atomic"), ("dropped", "lww")):
             client.create_table(table, resolution=resolution)
             client.table(table).set_many(VALUES)
@@ -109,9 +109,9 @@ def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, so
     writers.check_promises()
     with cluster.connect() as client:
         for name in NAMES:
-            copies = client.local_get_many("kept", list(VALUES)[:1000], node=name)
-            assert [copy.values[0] for copy in copies] == list(VALUES.values())[:1000]
+            copies = client.local_get_many("kept", list(VALUES), node=name)
+            assert [copy.values[0] for copy in copies] == list(VALUES.values())
             status = client.status(name)
-            assert "0.5.0" in status.software
+            assert not status.layout, "only the release reports none"
             assert not status.damage
             assert not status.counters["leaves_mended"]

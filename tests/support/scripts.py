@@ -652,7 +652,7 @@ class Stage:
 
     def _do_hide(self, words: list[str], options: dict[str, str]) -> None:
         machine = self.world.machines[self._member(words[0])]
-        machine.engine.wrong_rows[self._engine_key(words[1])] = None
+        machine.engine.wrong_rows[machine.place_of(self._engine_key(words[1]))] = None
         machine.has_damaged_files = True
 
     def _do_busy(self, words: list[str], options: dict[str, str]) -> None:

@@ -10,7 +10,7 @@ those releases would misread.
 
 **A new store follows its cluster.** It adopts the layout of the first member that has one, and
 members of earlier releases have the ring layout. If all members are new, the cluster is new, and
-gets the table layout. The layout is not part of the topology, because earlier clients refuse
+gets ``NEW_CLUSTER_LAYOUT``. The layout is not part of the topology, because earlier clients refuse
 unknown fields there.
 
 The layout is local to a node. Dropped tables, moved partitions, regions, backups and clocks do not
@@ -29,7 +29,7 @@ from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.identity import FORMAT_WITH_LAYOUT
 from kvorum.storage.layout import ConversionStep
-from kvorum.storage.stored_keys import Layout
+from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT, Layout
 from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message, StatusAnswer
@@ -138,7 +138,8 @@ class LayoutConversion(Feature):
         store = self._core.store
         if not store.volatile and store.identity.layout is not layout:
             store.set_layout(layout)
-            self._core.env.report("layout_chosen", layout=layout.value)
+            if self._steps.is_converting:
+                self._core.env.report("layout_chosen", layout=layout.value)
             self._resume()
 
     def _resume(self) -> None:
@@ -153,8 +154,10 @@ class LayoutConversion(Feature):
         try:
             if Layout.RING in announced:
                 self.convert_to(Layout.RING)
-            elif Layout.TABLE in announced or all(one == Layout.UNDECIDED for one in announced):
+            elif Layout.TABLE in announced:
                 self.convert_to(Layout.TABLE)
+            elif all(one == Layout.UNDECIDED for one in announced):
+                self.convert_to(NEW_CLUSTER_LAYOUT)
         except OSError as error:  # The next probe interval tries again.
             core.env.report("identity_not_saved", error=str(error))
 

@@ -25,6 +25,10 @@ class Layout(StrEnum):
     UNDECIDED = "undecided"
 
 
+# The table layout makes reads in ring order dearer if a store has hundreds of small tables.
+NEW_CLUSTER_LAYOUT: Final = Layout.RING
+
+
 def table_key(key: bytes) -> bytes:
     """Return the table key that corresponds to the engine key of a record."""
     return b"".join(

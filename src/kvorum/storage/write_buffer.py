@@ -91,6 +91,8 @@ STRIDE_MAX: Final = 1024
 SKIPS_PER_FLUSH: Final = 20_000
 SKIPS_PER_FLUSHED_KEY: Final = 8
 ENTRY_OVERHEAD_BYTES: Final = 160  # The memory overhead of a dict slot and two bytes objects.
+# Flushing a record of a dropped range takes about as long as flushing this much of a memtable.
+DROPPED_RECORD_BYTES: Final = 64
 
 _crc_field: Final = Struct("<I")
 _unpack_crc: Final = _crc_field.unpack_from
@@ -330,13 +332,15 @@ class WriteBuffer:
         self._active.has_drops = self._active.has_drops or lo < hi
         self._log_entry(DROP, lo, hi)
 
-    def drop_table_range(self, table: bytes, lo: bytes, hi: bytes) -> None:
+    def drop_table_range(self, table: bytes, lo: bytes, hi: bytes, records: int = 0) -> None:
         """Remove one table's records with ``lo <= key < hi``, using a single WAL entry.
 
         The flush removes only rows under table keys. The engine must have no other rows of the
-        table in the range, and must get none from a conversion before the flush.
+        table in the range, and must get none from a conversion before the flush. The number of
+        ``records`` counts toward the memtable's size, because the flush must remove each.
         """
         active = self._active
+        active.bytes += records * DROPPED_RECORD_BYTES
         active.order.remove(active.table_keys(table, lo, hi))
         add_range(active.table_drops.setdefault(table, []), lo, hi)
         active.has_drops = True
@@ -879,6 +883,11 @@ class WriteBuffer:
         """
         is_due = self._active.bytes >= self.freeze_bytes or self.flush_requested
         return is_due and self.frozen is None
+
+    @property
+    def is_flush_overdue(self) -> bool:
+        """Whether the active memtable is full, but must wait for the flush of the frozen one."""
+        return self.frozen is not None and self._active.bytes >= self.freeze_bytes
 
     def freeze(self) -> bool:
         """Freeze the active memtable for flushing. Return False if that is not possible now.

@@ -97,7 +97,7 @@ def receipt_is_damaged_on_all_replicas(scene: Scene) -> None:
     scene.cluster.sleep(5)
     for process in scene.cluster._world.running:
         machine = process.machine
-        (key,) = (key for key, stored in machine.engine.records.items() if DELIVERED_DOT in stored)
+        (key,) = (key for key, stored in machine.rows.items() if DELIVERED_DOT in stored)
         machine.rot(key)
     scene.restart()
     scene.table.set("k0", "2")

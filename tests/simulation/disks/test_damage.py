@@ -43,7 +43,7 @@ class Damaged:
         self.partition = self.node("a").ring.partition_of_engine_key(self.key("accounts"))
         owners = self.node("a").ring.owners(self.partition)
         self.leader, *self.followers = ("abc"[owner - 1] for owner in owners)
-        self.old_rows = {name: dict(self.machine(name).engine.records) for name in self.names}
+        self.old_rows = {name: self.machine(name).rows for name in self.names}
         self.accounts.set("k", b"1000")
         self.client.table("default").set("k", b"new")
         self.flush()
@@ -64,7 +64,7 @@ class Damaged:
 
     def rows_of(self, name, table):
         table_id = self.node(name).registry.by_name(table).id
-        keys = [key for key in self.machine(name).engine.records if key.startswith(SPACE_RECORDS)]
+        keys = [key for key in self.machine(name).rows if key.startswith(SPACE_RECORDS)]
         return sorted(key for key in keys if table_id_of(key) == table_id)
 
     def verify(self, name, key):
@@ -90,10 +90,11 @@ class Damaged:
     def damage(self, name, key, kind="hidden"):
         machine = self.machine(name)
         machine.has_damaged_files = True
+        place = machine.place_of(key)
         if kind == "unreadable":
-            machine.engine.unreadable.append((key, key + b"\0"))
+            machine.engine.unreadable.append((place, place + b"\0"))
         else:
-            machine.engine.wrong_rows[key] = self.old_rows[name][key] if kind == "old" else None
+            machine.engine.wrong_rows[place] = self.old_rows[name][key] if kind == "old" else None
 
     def refilled(self):
         self.cluster.sleep(5)
@@ -192,8 +193,8 @@ def test_leader_with_a_corrupt_value_lets_another_owner_serve_it(lab):
 
 
 def flip_last_byte(lab, name, key):
-    rows = lab.machine(name).engine.records
-    rows[key] = rows[key][:-1] + bytes([rows[key][-1] ^ 1])
+    rows, place = lab.machine(name).engine.records, lab.machine(name).place_of(key)
+    rows[place] = rows[place][:-1] + bytes([rows[place][-1] ^ 1])
 
 
 def test_corrupt_value_with_a_sort_key_is_copied_again(lab):
@@ -232,7 +233,8 @@ def test_consumer_gets_an_error_at_a_corrupt_change_that_no_replica_has():
 
 
 def test_corrupt_key_is_not_mistaken_for_a_corrupt_value(lab):
-    key, machine = lab.key("default"), lab.machine("b")
+    machine = lab.machine("b")
+    key = machine.place_of(lab.key("default"))
     lab.cluster.kill("b")
     flipped = key[:-1] + bytes([key[-1] ^ 1])
     machine.engine.commit([], [key], [(flipped, machine.engine.records[key])])
@@ -246,7 +248,7 @@ def test_old_row_does_not_revive_a_deleted_key(lab):
     table.delete("k")
     lab.cluster.sleep(5)
     lab.flush()
-    assert lab.key("default") not in lab.machine("b").engine.records
+    assert lab.key("default") not in lab.machine("b").rows
     lab.damage("b", lab.key("default"), "old")
     for _ in range(3):
         with pytest.raises((KeyError, KvorumError)):

@@ -22,7 +22,7 @@ def flush(cluster):
 
 
 def first_record(machine):
-    return min(key for key in machine.engine.records if key.startswith(SPACE_RECORDS))
+    return min(key for key in machine.rows if key.startswith(SPACE_RECORDS))
 
 
 def begin_refill(cluster):
@@ -31,7 +31,7 @@ def begin_refill(cluster):
     flush(cluster)
     machine = cluster._machine("a")
     key, process = first_record(machine), machine.process
-    machine.engine.wrong_rows[key], machine.has_damaged_files = None, True
+    machine.engine.wrong_rows[machine.place_of(key)], machine.has_damaged_files = None, True
     process.defer(lambda: process.node.scrub.verify(key, key + b"\0", None))
     for _ in range(2_000):
         if machine.disk.names_in(ASIDE_FOLDER):

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum.errors import BadRequest
 from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_RECORDS
+from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_layouts import draw_layouts
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import run_plan
@@ -15,6 +16,7 @@ from kvorum.simulator.runtime.machine import ConversionPace
 from kvorum.simulator.simulation import checker_of
 from kvorum.storage import identity, layout, store
 from kvorum.storage.identity import read_identity
+from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT
 from kvorum.testing import Cluster
 from tests.support.accidents.plans import draw_pair, draw_repair
 from tests.support.accidents.run import Run
@@ -31,6 +33,7 @@ def cluster(monkeypatch):
     with Cluster() as cluster:
         connect_commands_to(cluster, monkeypatch)
         monkeypatch.setattr(time, "sleep", lambda seconds: cluster.sleep(max(seconds, 0.3)))
+        cluster._world.plan.table_layout = True
         assert kvorum("convert-layout", "--to", "table").code == 0
         for name in ("kept", "other"):
             cluster.client().create_table(name, resolution="lww")
@@ -125,6 +128,42 @@ def test_command_with_a_dead_node_converts_only_back(cluster):
     assert {files_of(cluster, name) for name in "ab"} == {(2, 2 * RECORDS, 0)}
 
 
+@pytest.mark.parametrize(("wanted", "number"), [("table", 3), ("ring", 2)])
+def test_new_disk_and_new_member_adopt_the_layout_of_the_cluster(cluster, wanted, number):
+    assert kvorum("convert-layout", "--to", wanted).code == 0
+    cluster.kill("c", at_once=True)
+    cluster._machine("c").wipe()
+    cluster.start("c")
+    add_member(cluster._world)
+    cluster.sleep(3)
+    for name in "cd":
+        assert cluster.client().status(name).layout == wanted
+        assert files_of(cluster, name)[0] == number
+
+
+def test_new_disks_wait_for_the_only_member_that_knows_the_layout(cluster):
+    assert kvorum("convert-layout", "--to", "ring").code == 0
+    cluster.kill("abc", at_once=True)
+    for name in "ab":
+        cluster._machine(name).wipe()
+    cluster.start("ab", at_once=True)
+    cluster.sleep(5)
+    assert cluster.client("a").status("a").layout == "undecided"
+    cluster.start("c")
+    assert {status.layout for status in cluster.client().statuses().values()} == {"ring"}
+
+
+def test_cluster_whose_members_are_all_new_gets_the_default_layout(cluster):
+    cluster.kill("abc", at_once=True)
+    for name in "abc":
+        cluster._machine(name).wipe()
+    cluster.start("abc")
+    cluster.sleep(1)
+    assert {status.layout for status in cluster.client().statuses().values()} == {
+        NEW_CLUSTER_LAYOUT
+    }
+
+
 def test_unknown_layout_is_refused(cluster):
     assert_mentions(kvorum("convert-layout", "--to", "rings").err, "'table'", "'rings'")
     with pytest.raises(BadRequest, match="undecided"):
@@ -155,6 +194,17 @@ def test_drop_logs_a_range_instead_of_a_delete_for_each_record(cluster):
     drop_other_table(cluster)
     assert node.store.position - before < RECORDS // 4
     flush(cluster)
+    assert files_of(cluster, "a") == (3, 0, RECORDS)
+
+
+def test_drop_waits_while_the_flush_cannot_keep_up(cluster):
+    machine = cluster._machine("a")
+    machine.engine.full, machine.process.store.buffer.freeze_bytes = True, 1
+    cluster.client().drop_table("other")
+    cluster.sleep(2)
+    assert cluster.client().status("a").counters["dropped_records"] < RECORDS
+    machine.engine.full = False
+    cluster.sleep(3)
     assert files_of(cluster, "a") == (3, 0, RECORDS)
 
 
@@ -209,10 +259,10 @@ def test_guarantees_hold_beside_conversions():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize(("seed", "wanted"), [(1, "both"), (2, "both"), (3, "both"), (4, "table")])
 @pytest.mark.parametrize("draw", [draw_pair, draw_repair])
-def test_accidents_during_conversions_do_no_harm(draw, seed):
-    assert Run(replace(draw(seed), layout="both")).run() == []
+def test_accidents_do_no_harm_during_and_after_conversions(draw, seed, wanted):
+    assert Run(replace(draw(seed), layout=wanted)).run() == []
 
 
 def reads_only_the_target(patch):

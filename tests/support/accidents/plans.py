@@ -15,7 +15,7 @@ LOST_DISKS = ("new disk", "unusable files", "torn copy")
 REPAIRED = ("hidden row", "old row", "unreadable row", "unreadable change", "lost log end")
 REPAIR_SHARE = 0.3
 CONVERSION_SHARE = 0.4
-RING_SHARE = 0.2
+RING_SHARE = 0.3
 FILE_OPERATIONS = 36  # More than one repair needs.
 
 
@@ -44,14 +44,14 @@ class AccidentPlan:
         False  # Whether a node with new files must wait for the end of the checks.
     )
 
-    # The layout to which all nodes convert at first. With "both", each keeps changing its layout.
-    layout: str = ""
+    # The layout of the nodes. With "both", each node keeps changing its layout.
+    layout: str = "ring"
 
     def __str__(self):
         steps = [f"{one.kind} on {one.node} after {one.after_seconds} s" for one in self.accidents]
         steps += [f"crashes after {self.crashes} file operations"] * bool(self.crashes)
         steps += ["stalled refills"] * self.stalls_refills
-        steps += [f"layout {self.layout}"] * bool(self.layout)
+        steps += [f"layout {self.layout}"] * (self.layout != "ring")
         return f"seed {self.seed}, {self.nodes} nodes: {', '.join(steps)}"
 
 

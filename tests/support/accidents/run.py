@@ -42,6 +42,7 @@ class Run:
         self.world = self.cluster._world
         if any(accident.kind == "replacement" for accident in plan.accidents):
             self.world.plan.config = NodeConfig(replace_after_s=2)
+        self.world.plan.table_layout = plan.layout != "ring"
         self.faults = Faults(self.cluster, self.random, plan)
         # An operator must replace a disk that cannot be opened, if other disks are damaged too.
         is_unusable = any(accident.kind == "unusable files" for accident in plan.accidents)
@@ -136,9 +137,7 @@ class Run:
 
     def _fill(self):
         self._connect()
-        for machine in (
-            self.world.machines.values() if self.plan.layout in ("ring", "table") else ()
-        ):
+        for machine in self.world.machines.values() if self.plan.layout == "table" else ():
             self.client.convert_layout(machine.name, self.plan.layout)
         self.faults.keep_converting(Random(f"{self.plan.seed}/conversions"))
         for name, options in TABLES.items():

@@ -17,7 +17,10 @@ if __name__ == "__main__":
     parser.add_argument("--faults", type=int, default=300, help="for each engine")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--release", default="", help="the folder of another build for the nodes")
+    parser.add_argument("--layout", choices=["ring", "table"], default="ring")
     options = parser.parse_args()
     for engine in options.engines:
-        outcomes = run_drill(engine, options.faults, options.seed, report, options.release)
+        outcomes = run_drill(
+            engine, options.faults, options.seed, report, options.release, options.layout
+        )
         report(f"{engine} passed: " + ", ".join(f"{n} {text}" for text, n in outcomes.items()))

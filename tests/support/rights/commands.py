@@ -132,7 +132,7 @@ _CASES = [
     # Without a warning to clear, this only reads the status.
     _command("clear-rollback", Need.MONITOR, "a"),
     # Without a node to convert, this only reads the status. ``LayoutChange`` has its own case.
-    _command("convert-layout", Need.MONITOR, "--to table"),
+    _command("convert-layout", Need.MONITOR, "--to ring"),
     _command("set-node", Need.CLUSTER, "a --zone {new}"),
     # Without replicas to move, this only reads the topology. ``SpreadQuery`` has its own case.
     _command("spread", Need.LOGIN),

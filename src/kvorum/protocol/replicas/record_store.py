@@ -200,7 +200,7 @@ class RecordStore:
         for key, held in records:
             self.trees.change(key, held, None)
             self.table_stats.change(key, held, None)
-        self._buffer.drop_table_range(table_id, lo, hi)
+        self._buffer.drop_table_range(table_id, lo, hi, len(records))
         for key, held in records:
             self._on_removed(key, held)
 

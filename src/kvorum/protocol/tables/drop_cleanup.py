@@ -65,6 +65,8 @@ class DropCleanup(Task):
             self._begin()
         scanner = self._scanners[-1]
         drops_range = isinstance(scanner, TableScanner) and shared.store.can_drop_table_ranges
+        if drops_range and shared.store.buffer.is_flush_overdue:
+            return 0  # Ranges are logged faster than they are flushed, and would crowd out writes.
         rows_max = RANGE_ROWS_MAX if drops_range else ROWS_MAX
         if not scanner.prefetch(rows_max):
             return allowance

@@ -52,6 +52,7 @@ from kvorum.storage.identity import (
     read_identity,
 )
 from kvorum.storage.store import Store, first_position, open_store
+from kvorum.storage.stored_keys import Layout
 from kvorum.storage.synced_position import SYNCED_FILE, read_synced_position
 
 STORE_FOLDER: Final = "store"
@@ -224,11 +225,12 @@ def open_data(
     engine_name: str,
     config: NodeConfig,
     tolerates_damage: bool = True,
+    new_layout: Layout = Layout.UNDECIDED,
 ) -> OpenedData:
     """Open a node's store. Raises ``SettingsInvalid``, ``DataDamaged``, ``InUse`` or ``NotNow``.
 
     If neither ``engine_name`` nor the settings name an engine, the directory's existing engine is
-    used.
+    used. ``new_layout`` applies only if the directory is new.
     """
     name = engine_name or config.engine
     if name == VOLATILE:
@@ -263,7 +265,7 @@ def open_data(
         crash_marker.begin()
         engine = _open_engine(data, name, folder, config.engine_url)
         engine.check_record(config.frame_bytes_max)
-        store = _open(topology, member, folder, engine, config, tolerates_damage)
+        store = _open(topology, member, folder, engine, config, tolerates_damage, new_layout)
         _save_topology(data, topology)
         return OpenedData(store, engine, folder, crash_marker)
     except (KvorumError, StorageError, OSError) as error:
@@ -403,6 +405,7 @@ def _open(
     engine: Engine,
     config: NodeConfig,
     tolerates_damage: bool = True,
+    new_layout: Layout = Layout.RING,
 ) -> Store:
     return open_store(
         folder,
@@ -415,6 +418,7 @@ def _open(
         limit_bytes=config.overlay_bytes_max,
         update_summary=update_summary,
         tolerates_damage=tolerates_damage,
+        new_layout=new_layout,
     )
 
 

@@ -67,6 +67,7 @@ class FlushThreads:
         self._results: SimpleQueue[Job] = SimpleQueue()
         self._flushing = False
         self._is_compacting = False
+        self._is_moving = False  # Whether the last step of a conversion has moved records.
         self._compaction_requested = Event()
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
@@ -235,8 +236,9 @@ class FlushThreads:
         layout, began, error = self._buffer.layout, thread_time(), None
         try:
             step.moved = layout.convert(step.is_by_table, step.limit)
-            if not layout.placement.is_mixed and layout.engine.stats().compaction_bytes:
+            if self._is_moving and not step.moved and layout.engine.stats().compaction_bytes:
                 self._compaction_requested.set()  # The files still contain the moved rows.
+            self._is_moving = step.moved > 0
         except EngineFailed as failure:
             step.error, error = str(failure) or "the storage engine is unavailable", failure
         except Exception as failure:

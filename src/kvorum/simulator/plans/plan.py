@@ -109,6 +109,9 @@ class Plan:
     # without knowing that the cluster is new. If false, they start as with ``kvorum up``: together,
     # and knowing that the cluster is new.
     started_by_hand: bool = False
+    # Whether the founding members have the table layout, and other disks adopt the layout of their
+    # cluster. If false, all disks begin with the ring layout.
+    table_layout: bool = False
     disk_delay: int = 5_000
     disk_bytes: int = 0  # The size of each disk, or 0 for no limit (``checks/disk_space.py``).
     clients: int = 0
@@ -226,6 +229,7 @@ class Plan:
             + (f"; {len(self.backups)} backups" if self.backups else "")
             + ("; a continuous backup" if self.backup_service_starts else "")
             + (f"; machines {' '.join(map(str, self.servers))}" if self.servers else "")
+            + ("; table layout" if self.table_layout else "")
             + ("; placed by node" if self.placed_by_node else "")
             + (f"; zones {' '.join(self.zones)}" if self.zones else "")
             + (f"; regions {' '.join(self.regions)}" if self.regions else "")

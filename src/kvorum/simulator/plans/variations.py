@@ -1,10 +1,16 @@
 """Applies the random variations that the plans of all workloads share."""
 
+from dataclasses import replace
+from random import Random
+from typing import Final
+
 from kvorum.simulator.plans.generate_clocks import with_wrong_clock
 from kvorum.simulator.plans.generate_damage import with_bad_disk
 from kvorum.simulator.plans.generate_durations import with_scaled_durations
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
+
+TABLE_LAYOUT_SHARE: Final = 0.5
 
 
 def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
@@ -13,6 +19,7 @@ def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
     With ``scale_durations``, the plan has scaled durations whatever its seed is.
     """
     plan = with_scaled_durations(plan, scale_durations)
+    plan = replace(plan, table_layout=Random(f"{plan.seed}/layout").random() < TABLE_LAYOUT_SHARE)
     if plan.disk_bytes:
         return plan  # Such a plan sets its limits in proportion to its disks.
     return with_bad_disk(with_wrong_clock(with_small_thresholds(plan)))

@@ -28,6 +28,7 @@ from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
+from kvorum.storage.stored_keys import Layout
 from kvorum.storage.wal_replay import segment_number
 
 if TYPE_CHECKING:
@@ -251,6 +252,7 @@ class Machine:
                 faults=self.faults,
                 update_summary=update_summary if keeps_summary else None,
                 tolerates_damage=self.repair.current.tolerates_damage,
+                new_layout=self._new_layout,
             )
         except OSError as error:
             self.note(f"cannot start: {error}")
@@ -288,6 +290,12 @@ class Machine:
         if self.repair.report.is_in_place and isinstance(self.engine, SimulatedEngine):
             self.engine.forget_hidden_rows()
         process.begin()
+
+    @property
+    def _new_layout(self) -> Layout:
+        if not self.world.plan.table_layout:
+            return Layout.RING
+        return Layout.TABLE if self.founding else Layout.UNDECIDED
 
     def kill(self) -> None:
         """Kill the process. Everything that it has written to its files is kept."""
