@@ -74,7 +74,6 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     # The hook above is not called if a ``conftest.py`` has loaded this plugin.
     _redirect_if_wanted(config, config.option)
-    config.pluginmanager.register(_StraySummary())
 
 
 def _redirect_if_wanted(config: pytest.Config, options: Namespace) -> None:
@@ -166,9 +165,10 @@ def kvorum_dynamodb_session(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["Dyna
 @pytest.fixture(autouse=True)
 def _kvorum_dynamodb_implied(request: pytest.FixtureRequest) -> None:
     """Set up the fixture before a test's other fixtures, which could otherwise reach AWS."""
-    if _requests_fixture(request.node):
+    item = request.node
+    if _requests_fixture(item):
         request.getfixturevalue("kvorum_dynamodb")
-    elif LIFETIMES in request.config.stash:
+    elif LIFETIMES in item.config.stash:
         request.getfixturevalue(TEST_FIXTURE)
 
 
@@ -186,12 +186,12 @@ def _requests_fixture(item: pytest.Item) -> bool:
 def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
     """Keep the tables that a fixture with a wider scope than a test creates, until its teardown."""
     stash = request.config.stash
-    node, lifetimes = stash.get(NODE, None), stash.get(LIFETIMES, None)
-    is_wide = node is not None and request.scope != "function"
+    is_wide = NODE in stash and request.scope != "function"
     has_fixture = is_wide and SESSION_FIXTURE in request.fixturenames
-    if not has_fixture and not (is_wide and lifetimes):
+    if not has_fixture and not (is_wide and LIFETIMES in stash):
         yield
         return
+    node, lifetimes = stash[NODE], stash.get(LIFETIMES, None)
     table_names = lifetimes.existing if lifetimes else node.table_names
     before, created = table_names(), set[str]()
 
@@ -230,19 +230,11 @@ def _tell_port(config: pytest.Config) -> None:
         config.stash[STRAY_CALLS].node_port = urlsplit(config.stash[NODE].endpoint_url).port
 
 
-class _StraySummary:
-    """Collects the stray calls from the reports of all tests, and shows them at the end."""
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    reports = (report for reports in terminalreporter.stats.values() for report in reports)
+    if lines := {line for report in reports for line in getattr(report, "kvorum_stray_calls", ())}:
+        from kvorum.testing.stray_calls import summary
 
-    def __init__(self) -> None:
-        self._lines: set[str] = set()
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._lines.update(getattr(report, "kvorum_stray_calls", ()))
-
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        if self._lines:
-            from kvorum.testing.stray_calls import summary
-
-            terminalreporter.section("DynamoDB calls that did not reach kvorum", yellow=True)
-            for line in summary(self._lines):
-                terminalreporter.line(line)
+        terminalreporter.section("DynamoDB calls that did not reach kvorum", yellow=True)
+        for line in summary(lines):
+            terminalreporter.line(line)

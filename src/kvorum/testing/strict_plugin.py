@@ -161,11 +161,13 @@ def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     """Apply strict mode to the test itself, but not to its fixtures, whose data counts as old."""
-    config, program = item.config, item.config.getoption("--kvorum-strict-program")
     # A test that may be repeated is left to ``--kvorum-check``.
-    is_ours = USES_NODE in item.stash and WILL_REPEAT not in item.stash
-    marking = marking_of(item) if is_ours else None
-    if not is_ours or not (marking or program or config.getoption("--kvorum-strict")):
+    if USES_NODE not in item.stash or WILL_REPEAT in item.stash:
+        yield
+        return
+    config, marking = item.config, marking_of(item)
+    program = config.getoption("--kvorum-strict-program")
+    if not (marking or program or config.getoption("--kvorum-strict")):
         yield
         return
     switch_on = partial(_switch_on, item, marking or Marking(program=program))
