@@ -73,8 +73,10 @@ class Knowledge:
     """What the earlier tests of a process have shown."""
 
     fails_on_risks: bool
+    # The proved causes.
     bugs: set[Cause] = field(default_factory=set)
     risks: set[Cause] = field(default_factory=set)
+    # The risks that any test has been repeated with, whatever the result.
     tried_risks: set[Cause] = field(default_factory=set)
 
 
@@ -196,8 +198,8 @@ class Prover:
                 self._harmless.add(cause)
             return
         if proof.is_bug and cause not in self._knowledge.bugs:
-            # A bug fails the run, so a flaky test must not produce one by chance.
-            # It has to alternate between failing and passing three times in all.
+            # A bug fails the run, so a flaky test must not produce one by chance. The test
+            # therefore has to fail three times in all, and to pass in between.
             for expects_failure in (True, False, True) if run is failure else (False, True):
                 again = yield from self._run(selection if expects_failure else NOTHING)
                 if again.has_failed != expects_failure:
