@@ -49,7 +49,7 @@ LONG_STEP_US: Final = 10_000  # The limit for a step that makes up for long iter
 # A step waits until the budget allows the minimum, and the budget saves up to the maximum.
 STEP_UNITS_MIN: Final = 50
 STEP_UNITS_MAX: Final = 400
-IDLE_STEP_UNITS_MAX: Final = 4_000  # The maximum while the node serves no requests.
+IDLE_STEP_UNITS_MAX: Final = 4_000  # The budget of a step if the work may use all of the time.
 CALLS_PER_STEP_MAX: Final = 64  # However cheap the calls are.
 
 # Estimated costs of background work, in units of about one microsecond.
@@ -219,8 +219,6 @@ class BackgroundScheduler:
         earned_us = (now - self.stepped_at) * share // FULL_SHARE
         if share == FULL_SHARE:
             self._budget_us = IDLE_STEP_UNITS_MAX
-        elif self._has_idle_share:
-            self._budget_us = min(budget_us + earned_us, IDLE_STEP_UNITS_MAX)
         else:
             overdue_us = min(now - self._due, INTERVAL_US) * share // FULL_SHARE
             self._budget_us = min(

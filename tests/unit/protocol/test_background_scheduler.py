@@ -534,6 +534,26 @@ def test_only_urgent_work_in_long_iterations_has_longer_steps_and_they_are_bound
     assert max(task.scenario.slices) == pytest.approx(longest_us, rel=0.1)
 
 
+def test_charges_do_not_shorten_the_steps_of_work_that_may_use_all_the_time():
+    class Asking(FixedWork):
+        def work_for(self, allowance: int) -> int:
+            scenario.background.charge(1_000)
+            return super().work_for(allowance)
+
+    scenario = SchedulerScenario()
+    scenario.background.wake(Asking(10**9, step_cost=100))
+    scenario.run(SECOND)
+    assert scenario.slices[-1] == IDLE_STEP_UNITS_MAX
+
+
+def test_end_of_a_latency_window_is_not_taken_for_a_request():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10**9, step_cost=100))
+    scenario.run(INTERVAL_US, LOW_LATENCY_US)
+    scenario.run(WINDOW_US + INTERVAL_US // 2)
+    assert scenario.background.share == FULL_SHARE
+
+
 class AwaitedWork(FixedWork):
     def is_awaited(self) -> bool:
         return self.left > 0
