@@ -214,6 +214,15 @@ def test_dynamodb_cost_benchmark_runs_the_selected_workloads(tmp_path: Path):
     assert all(row["cost"] > 0 for row in rows)
 
 
+def test_vector_benchmark_checks_its_results_and_reports_ratios(tmp_path: Path):
+    options = ["--vectors=100", "--dimensions=8", "--rounds=1", "--seconds=0.1"]
+    result = CliRunner().invoke(app_of("vectors"), [*options, f"--results={tmp_path}"])
+
+    assert result.exit_code == 0, result.output
+    rows = [json.loads(line) for line in (tmp_path / "vectors.jsonl").read_text().splitlines()]
+    assert all(row["ratio"] > 0 for row in rows if row["unit"] != "MB")
+
+
 def test_clients_benchmark_reports_cpu_time_per_request(tmp_path: Path):
     rows = clients.run(clients.Plan(1, 20), Console(quiet=True), tmp_path)
 
