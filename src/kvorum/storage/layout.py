@@ -244,7 +244,7 @@ class RecordLayout:
                 return rows
         table = table or only_table_between(lo, hi)
         tables, windows = [table] if table else placement.tables, self._windows
-        if reverse or len(tables) < 2 or windows is None:
+        if reverse or table or not tables or windows is None:
             return self._both_places(placement, tables, runs, limit, reverse, most, in_thread)
         return windows.scan(partial(self._merge, in_thread, placement), tables, runs, limit, most)
 

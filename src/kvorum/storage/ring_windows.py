@@ -27,6 +27,9 @@ AHEAD_ROWS_PER_TABLE: Final = 8
 AHEAD_BYTES: Final = 1 << 20
 WINDOWS_MAX: Final = 8
 REMEMBERED_ENDS: Final = 16
+# After this many reads that each continue an earlier one, the rest of the ring will probably be
+# read too. A backup of a small store asks for each nonempty Merkle leaf separately.
+SEQUENTIAL_READS: Final = 4
 
 # Returns the first rows of some tables in a range, with the limits of a scan. The arguments are
 # the tables, the bounds of the range, the limit on rows and the limit on bytes.
@@ -59,6 +62,7 @@ class RingWindows:
         self._windows: list[_Window] = []
         self._generation = 0  # A window is valid if its read began in the current generation.
         self._ends: list[int] = []  # The points at which the latest reads have ended.
+        self._continued = 0  # How many reads in a row have continued an earlier one.
         self._row_distance = RING  # The estimated distance between two rows.
 
     def discard(self) -> None:
@@ -100,11 +104,14 @@ class RingWindows:
         """Return a window that begins at ``lo``, and may end before or after ``hi``."""
         seeks, start = len(self._leaves.tables_between(lo, hi, tables)), _point(lo)
         # Reading through a gap is worthwhile if it has fewer rows than the seeks that it saves.
-        gap_max = seeks * self._row_distance
-        if seeks > 1 and any(0 <= start - end <= gap_max for end in self._ends):
+        gap_max = (seeks + 1) * self._row_distance
+        is_near = len([end for end in self._ends if 0 <= start - end <= gap_max]) > 0
+        self._continued = self._continued + 1 if is_near else 0
+        is_sequential = self._continued >= SEQUENTIAL_READS
+        if is_sequential or (is_near and seeks > 1):
             count = limit + AHEAD_ROWS + AHEAD_ROWS_PER_TABLE * len(tables)
             # Beyond ``hi``, a window would need the seeks that a range with few tables avoids.
-            end = SPACE_HINTS if 4 * seeks > len(tables) else hi
+            end = SPACE_HINTS if is_sequential or 4 * seeks > len(tables) else hi
             try:
                 window = self._merge(merge, tables, lo, end, count, most_bytes + AHEAD_BYTES)
             except EngineDamaged:
