@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import os
 from abc import abstractmethod
 from collections.abc import Iterable
 from typing import Any, TypeVar
@@ -52,9 +51,8 @@ class AsyncRuntime(AsyncPauses):
 
         Called before the client is closed.
         """
-        for ended, process in list(self.lease_cleanups.items()):
-            if process == os.getpid():  # A fork does not copy the thread that sets the signal.
-                await self.wait_for(ended, self.timeout_us)
+        for ended in self.running_lease_cleanups():
+            await self.wait_for(ended, self.timeout_us)
         for reader in list(self.readers):
             await reader.save_or_warn()
 

@@ -6,6 +6,7 @@ Times and durations are in microseconds.
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -102,6 +103,11 @@ class BaseRuntime(ABC):
         Unlike a timeout, a lease also runs out while its holder's machine is suspended.
         """
         return elapsed_us()
+
+    def running_lease_cleanups(self) -> list[Signal]:
+        """Return the ends of this process's cleanups. A fork does not copy their threads."""
+        cleanups = list(self.lease_cleanups.items())
+        return [ended for ended, process in cleanups if process == os.getpid()]
 
     @override
     def __reduce__(self) -> NoReturn:
