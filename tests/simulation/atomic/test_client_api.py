@@ -9,7 +9,6 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
-from kvorum.protocol.replicas.due_index import REAP
 from kvorum.testing import Cluster
 from tests.support.due_rows import queued_keys
 
@@ -109,9 +108,10 @@ def test_tombstones_are_removed_even_if_the_clock_was_once_years_ahead() -> None
         (machine,) = cluster._machines("a")
         assert machine.process
         records = machine.process.node.records
-        assert queued_keys(records, REAP)
+        (key,) = set(queued_keys(records))
+        assert records.get(key)
         cluster.sleep(200)  # Wait until the Raft log has compacted the entry.
-        assert not queued_keys(records)
+        assert records.get(key) is None
         assert seats.put("12A", b"ben").index > index
 
 

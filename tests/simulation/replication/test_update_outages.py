@@ -9,7 +9,7 @@ from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND
 from kvorum.testing import Cluster
 
 
-async def debit_during_outage(cluster, resolution, outage_seconds):
+async def debit_during_outage(cluster, resolution, outage_seconds, **options):
     """Take 10 from 100, while another client takes 1. Return the balances and the outcome."""
     world = cluster._world
     responses = [(member, FIRST_CLIENT) for member in world.machines]
@@ -28,7 +28,7 @@ async def debit_during_outage(cluster, resolution, outage_seconds):
             seen.append(values)
             return min(values) - 10
 
-        update = asyncio.create_task(accounts.update("ann", debit))
+        update = asyncio.create_task(accounts.update("ann", debit, **options))
         while (await others_view.get("ann")).values != (90,):
             pass
         await others_view.wait("never written", timeout_seconds=1)
@@ -38,11 +38,20 @@ async def debit_during_outage(cluster, resolution, outage_seconds):
         return (await others_view.get("ann")).values, outcome
 
 
-@pytest.mark.parametrize("outage_seconds", [3, 11, 14])
-def test_update_of_an_atomic_table_succeeds_once(outage_seconds):
+@pytest.mark.parametrize(
+    ("seconds", "options"), [(3, {}), (11, {"attempts": 5}), (14, {"attempts": 5})]
+)
+def test_update_of_an_atomic_table_succeeds_once(seconds, options):
     with Cluster() as cluster:
-        values, outcome = asyncio.run(debit_during_outage(cluster, "atomic", outage_seconds))
+        values, outcome = asyncio.run(debit_during_outage(cluster, "atomic", seconds, **options))
     assert (values, outcome.value) == ((89,), 90)
+
+
+def test_update_that_reaches_its_timeout_has_an_unknown_outcome_and_is_applied_once():
+    with Cluster() as cluster:
+        values, outcome = asyncio.run(debit_during_outage(cluster, "atomic", 11))
+    assert values == (89,)
+    assert isinstance(outcome, kvorum.OutcomeUnknown)
 
 
 @pytest.mark.parametrize("resolution", ["lww", "siblings"])

@@ -57,8 +57,8 @@ TO_CLIENTS = {
     "ConsumerAnswer", "CandidatesAnswer", "RestoreAnswer", "RecordPageAnswer",
     "LogAnswer", "FramesAnswer",
 }  # fmt: skip
-# Handled by a feature that only real server processes have, because it needs the event loop.
-TO_REAL_NODES = {"DynamoQuery"}
+# Handled by the features of the DynamoDB API, which the runtime adds to a node.
+TO_REAL_NODES = {"DynamoQuery", "VectorQuery", "VectorResponse"}
 NAMES = sorted(message.__name__ for message in typing.get_args(Control))
 
 
