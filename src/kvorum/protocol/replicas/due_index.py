@@ -81,7 +81,16 @@ class DueRow:
 class DueIndex:
     """The queues of one store. Keys are the engine keys of records, and times are wall times."""
 
-    __slots__ = ("_buffer", "_is_marked", "_ring", "_starts", "_store", "reap_counts", "rebuild_at")
+    __slots__ = (
+        "_buffer",
+        "_is_marked",
+        "_ring",
+        "_starts",
+        "_store",
+        "latest_wall",
+        "reap_counts",
+        "rebuild_at",
+    )
 
     def __init__(self, store: Store, ring: Ring) -> None:
         self._store = store
@@ -93,6 +102,9 @@ class DueIndex:
         self.reap_counts: dict[int, int] = {}
         # Records from this engine key on may lack their rows. It is None if the index is complete.
         self.rebuild_at: bytes | None = None
+        # The latest wall time on which the rows depend. Rows up to this time may have been removed,
+        # and others postponed from it, so the index is rebuilt if the clock goes back.
+        self.latest_wall = 0
         self._is_marked = False
         if store.start_count > 1:
             self._find_starts()

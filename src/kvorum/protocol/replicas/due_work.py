@@ -87,9 +87,6 @@ class DueWork(Task):
         self._background = background
         self._examining = _Passes(EXAMINE, self._examine)
         self._passes = [self._examining]
-        # The latest wall time seen. Due-index entries up to this time may be deleted, so the index
-        # is rebuilt if the clock goes back.
-        self._latest_wall = 0
         self._recount_at = 0
         self._recounting: Iterator[int] = iter(())
 
@@ -99,9 +96,9 @@ class DueWork(Task):
     def on_probe_interval(self) -> None:
         """Begin or resume all work that is due."""
         index, wall = self._index, self._clocks.wall
-        if 0 < wall < self._latest_wall:
+        if 0 < wall < index.latest_wall:
             index.rebuild_at = b""  # The clock was set back, so values may expire a second time.
-        self._latest_wall = wall or self._latest_wall
+        index.latest_wall = wall or index.latest_wall
         index.update_marker()
         for passes in self._passes:
             self._begin_passes(passes)
@@ -190,7 +187,7 @@ class DueWork(Task):
                 if self._shared.kind_of(row.key) is None:
                     records.notify(row.key)
                 records.schedule(row.key, stored)
-        self._latest_wall = max(self._latest_wall, rows[-1].at)
+        self._index.latest_wall = max(self._index.latest_wall, rows[-1].at)
         done(True)
 
     def _recount(self, partitions: list[int]) -> Iterator[int]:

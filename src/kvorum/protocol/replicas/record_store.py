@@ -316,6 +316,8 @@ class RecordStore:
         kind = self._shared.kind_of(key) if record_flags(stored, offset) & LWW else None
         if kind is None or not (wall := self._clocks.wall):
             return 0
+        # A small step back only delays the reaping, and is not worth a rebuild of the index.
+        self.due.latest_wall = max(self.due.latest_wall, wall - self._max_clock_skew)
         return kind.reap_time(key, stored[offset:], wall, is_new)
 
     def examined_by(self, key: bytes, queue: int, wall: int) -> int:
