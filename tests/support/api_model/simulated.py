@@ -56,6 +56,9 @@ def _error_of(failure):
     # Whichever attempt of CreateTable has succeeded, the table exists.
     if failure.is_uncertain and failure.name != "ResourceInUseException":
         return OutcomeUnknown(str(failure))
+    # A read waits for a backfill, which only a fault can delay for so long.
+    if "Cannot read from backfilling" in str(failure):
+        return OutcomeUnknown(str(failure))
     if failure.name == "ResourceNotFoundException":
         return UnknownTable(str(failure))
     return Overloaded(str(failure)) if failure.name in RETRIED else Rejected(*failure.args)

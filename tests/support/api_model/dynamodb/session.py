@@ -178,7 +178,12 @@ class Session:
         return {"IndexName": name, "KeySchema": key_schema(*keys), "Projection": projection}
 
     def describe(self, name):
-        return self.call("DescribeTable", TableName=name)["Table"]
+        """DescribeTable completes the backfill of a small table, unless a fault prevents that."""
+        table = self.call("DescribeTable", TableName=name)["Table"]
+        indexes = [*table.get("GlobalSecondaryIndexes", ()), *table.get("VectorIndexes", ())]
+        if any(index.get("Backfilling") for index in indexes):
+            raise kvorum.OutcomeUnknown(f"the backfill of {name} is delayed")
+        return table
 
     def put_all(self, table, items):
         puts = [{"PutRequest": {"Item": typed_item(item)}} for item in items]
