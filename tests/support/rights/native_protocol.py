@@ -141,7 +141,7 @@ CASES = {
     "AsideQuery": _message(Need.CLUSTER, AsideQuery(1, b"", 1)),
     "AsideDiscard": _message(Need.CLUSTER, AsideDiscard(1, [])),
     "RollbackClear": _message(Need.CLUSTER, RollbackClear(1)),
-    "LayoutChange": _message(Need.CLUSTER, LayoutChange(1, "table")),
+    "LayoutChange": _message(Need.CLUSTER, LayoutChange(1, "ring")),
     "HashesQuery": _message(Need.CLUSTER, HashesQuery(1, [0])),
     "CopyQuery": _message(Need.CLUSTER, CopyQuery(1, [0])),
     "LogQuery": _message(Need.CLUSTER, LogQuery(1, b"reader", 60)),
