@@ -26,6 +26,7 @@ from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.identity import FORMAT_WITH_LAYOUT
 from kvorum.storage.layout import ConversionStep
@@ -65,11 +66,12 @@ class _Steps(Task):
     def obstacle(self) -> str:
         """Why no records may move now, or empty if they may."""
         core = self._core
-        if core.store.buffer.damage or core.refills.report.is_in_place:
-            return "its files are damaged"  # A commit could spread the damage.
+        if core.refills.has_damaged_files:
+            return "its files are damaged"
         if core.space.is_full:
             return "its disk is full"
-        return "its storage accepts no writes" if core.store.buffer.has_storage_fault else ""
+        has_fault = core.conditions.has(Condition.STORAGE_FAULT)
+        return "its storage accepts no writes" if has_fault else ""
 
     @override
     def work_for(self, allowance: int) -> int:

@@ -50,6 +50,11 @@ class Refills:
         self._quarantined_at: dict[int, int] = {}
 
     @property
+    def has_damaged_files(self) -> bool:
+        """Whether the files in use are damaged, so that rewriting them could spread the damage."""
+        return bool(self._core.store.buffer.damage) or self.report.is_in_place
+
+    @property
     def has_lost_state(self) -> bool:
         """Whether this start has found the node's own state outdated, as after a rollback."""
         store = self._core.store
