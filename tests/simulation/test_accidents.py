@@ -12,7 +12,14 @@ from kvorum.protocol.health.survey import RefillSurvey
 from kvorum.protocol.health.verdict import Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.simulation import checker_of
-from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_pair, draw_repair
+from tests.support.accidents.plans import (
+    ALL,
+    Accident,
+    AccidentPlan,
+    draw_accidents,
+    draw_pair,
+    draw_repair,
+)
 from tests.support.accidents.run import Run
 
 pytestmark = pytest.mark.long
@@ -53,6 +60,11 @@ def test_seed_that_damages_every_owner_of_a_partition_passes(seed):
 def test_node_can_join_two_nodes_after_their_only_voter_has_refilled(damage, target):
     plan = AccidentPlan(812000395, 2, (Accident(damage, target), Accident("join", "b", 8)))
     assert Run(plan).run() == []
+
+
+@pytest.mark.parametrize("seed", [914000232, 914000347])
+def test_unreadable_row_costs_neither_its_neighbors_nor_the_replicas_vote(seed):
+    assert Run(draw_accidents(seed)).run() == []
 
 
 def test_rolled_back_node_keeps_the_records_that_a_refilling_owner_has_not_received():

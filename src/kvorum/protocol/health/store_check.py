@@ -137,7 +137,8 @@ def _salvage(core: Core, leaf: int, rows: Rows | None, is_masked: bool) -> None:
         rows = sorted((readable | dict(store.buffer.mask_unreadable(low, high))).items())
     else:
         wrong = WrongLeaf(leaf, trees.leaves[leaf], rows)
-        for feature in core.features:
+        # An unreadable row explains the difference, and no read can have been misled by it.
+        for feature in () if is_masked else core.features:
             feature.on_wrong_records(partition.number, wrong)
         if partition.dropped != FIRST_GENERATION:
             rows = _without_doubtful(core, wrong.surplus, rows, is_masked)

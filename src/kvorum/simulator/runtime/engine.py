@@ -102,7 +102,7 @@ class SimulatedEngine(DurableMemoryEngine):
         rows: Rows = []
         for key in sorted(found, reverse=reverse):
             if len(rows) >= limit or most_bytes < 0:
-                lo, hi = (key, hi) if reverse else (lo, key)
+                lo, hi = (key + b"\0", hi) if reverse else (lo, key)
                 break
             if value := found[key]:
                 rows.append((key, value))
