@@ -98,7 +98,9 @@ def get(key):
 def test_client_avoids_a_pausing_node_and_returns_when_it_has_recovered():
     traffic = Traffic("lww")
     traffic.pause_regularly(1, 30)
-    assert traffic.run(30) <= 0.002
+    # How many requests meet the first pauses, before the client has noticed them, is chance.
+    assert traffic.run(1) <= 0.1
+    assert traffic.run(29) == 0
     traffic.run(12)
     counters = traffic.node(1).env.counters
     before = counters.puts

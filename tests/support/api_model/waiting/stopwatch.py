@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sized
 from contextlib import closing, contextmanager
 from functools import wraps
-from inspect import iscoroutinefunction, isgeneratorfunction, signature
+from inspect import iscoroutinefunction, isfunction, isgeneratorfunction, signature
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -131,6 +131,20 @@ def _runtime_of(target):
     return getattr(target, "_runtime", None) or target.runtime
 
 
+class _TimedMerge:
+    """The ``merge`` of an update, with the time that its calls have taken."""
+
+    def __init__(self, merge, program):
+        self._merge, self._program, self.spent_us = merge, program, 0
+
+    def __call__(self, values):
+        began = self._program.now()
+        try:
+            return self._merge(values)
+        finally:
+            self.spent_us += self._program.now() - began
+
+
 class Stopwatch:
     def __init__(self, program):
         self._program = program
@@ -153,6 +167,8 @@ class Stopwatch:
     def _timed(self, method, limits_of):
         @wraps(method)
         def blocking(*arguments, **options):
+            if limits_of is _update and len(arguments) == 3 and isfunction(arguments[2]):
+                arguments = (*arguments[:2], _TimedMerge(arguments[2], self._program))
             with self._timing(method, limits_of, arguments, options):
                 return method(*arguments, **options)
 
@@ -181,6 +197,8 @@ class Stopwatch:
         try:
             yield
         finally:
+            # The timeout of ``update`` leaves out ``merge``, whose own calls are timed separately.
+            began += sum(one.spent_us for one in arguments if isinstance(one, _TimedMerge))
             # No limit of the model's calls is shorter than this, so quick calls need no more work.
             shortest = min(PROMPT_US, _runtime_of(arguments[0]).timeout_us)
             if self._program.now() - began > shortest and not self._program.threads.is_over:
