@@ -151,7 +151,7 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    single = {"apart", "replace_all", "isolate_client", "reset_client"}
+    single = {"apart", "replace_all", "isolate_client", "reset_client", "convert_layout"}
     assert others == {*single, *REGION_FAULTS, *MACHINE_FAULTS, *WRONG_CLOCK_KINDS, *DAMAGE}, (
         "only specialized plans have these faults"
     )

@@ -194,6 +194,9 @@ class Faults:
             return
         key = self._random.choice(keys)
         place = machine.place_of(key)
+        if (process := machine.process) and machine.true_row(key) is None:
+            # A deleted row comes back where reads look, which need not be the conversion's target.
+            place = key if process.store.buffer.layout.placement.has_ring_rows else place
         self.touched[key].add(machine.member)
         machine.has_damaged_files = True
         if kind == "unreadable change":
