@@ -31,7 +31,8 @@ FREEZE_BYTES: Final = (2_000, 8_000)  # Only records that have been flushed are 
 def draw_layouts(seed: int) -> Plan:
     """Generate a plan in which many conversions begin just before a fault, a backup or a drop."""
     random = Random(f"{seed}/layouts")
-    plan = random.choices(WORKLOADS, WEIGHTS)[0](seed)
+    (draw,) = random.choices(WORKLOADS, WEIGHTS)
+    plan = draw(seed)
     nodes = range(1, plan.members + 1)
     events = [(fault.at, fault.node) for fault in plan.faults]
     events += [(at, node) for at in (*plan.backups, plan.duration // 2) for node in nodes]
@@ -42,9 +43,11 @@ def draw_layouts(seed: int) -> Plan:
         for at, node in starts
         if 0 <= at < plan.duration
     ]
+    # Small disks set their own limits. The backup service fetches one log segment per round trip,
+    # so it could not keep up with tiny segments in another region.
+    keeps_limit = plan.disk_bytes or (draw is draw_continuous and plan.regions)
     return replace(
         plan,
         faults=tuple(sorted((*plan.faults, *conversions), key=lambda fault: fault.at)),
-        # Small disks set their own limits.
-        freeze_bytes=plan.freeze_bytes if plan.disk_bytes else random.choice(FREEZE_BYTES),
+        freeze_bytes=plan.freeze_bytes if keeps_limit else random.choice(FREEZE_BYTES),
     )
