@@ -428,7 +428,7 @@ class History(OutcomeObserver):
         self, keeper: "Machine", key: bytes, record: bytes, owner: "Machine"
     ) -> None:
         """Record that the owner now has every write that the hint contained."""
-        for copy in keeper.copies:
+        for copy in list(keeper.copies):  # The keeper may have become an owner itself.
             if copy.version.write.key == key and self.covers(record, copy.version):
                 self.record_owner_copy(copy.version, owner)
 
