@@ -90,7 +90,8 @@ def test_short_timeout_of_acquire_ends_with_the_shortest_limit_in_an_outage(
     cluster, frozen_after_us
 ):
     async def main():
-        async with kvorum.aconnect() as client:
+        # The holder is a task too, because a second thread could advance the virtual time.
+        async with kvorum.aconnect() as holder, holder.lock("job"), kvorum.aconnect() as client:
             began = cluster.now
             waiters = [asyncio.create_task(client.lock("job").acquire(timeout=0.4)) for _ in "abc"]
             await client.runtime.sleep(frozen_after_us)
@@ -100,8 +101,7 @@ def test_short_timeout_of_acquire_ends_with_the_shortest_limit_in_an_outage(
             assert cluster.now - began <= SHORTEST_LIMIT_US + 1_000
             cluster.start("abc")
 
-    with cluster.client().lock("job"):
-        asyncio.run(main())
+    asyncio.run(main())
 
 
 @pytest.mark.long
