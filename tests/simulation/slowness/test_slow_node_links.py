@@ -38,12 +38,10 @@ def test_restarted_node_receives_its_missed_writes_once(resolution, mbit, count,
 @pytest.mark.parametrize(("mbit", "count", "size"), [FEW_LARGE, MANY_SMALL])
 def test_anti_entropy_does_not_repeat_hints_that_are_on_their_way(mbit, count, size):
     with Cluster(4) as cluster:
-        table, values = used_table(cluster), random_values(count, size)
-        owned = {
-            key: value
-            for key, value in values.items()
-            if 3 in table.get(key, r=3, sloppy=False).replicas
-        }
+        # There are spare keys, because c may own none of a few.
+        table, values = used_table(cluster), random_values(count + 10, size)
+        keys = [key for key in values if 3 in table.get(key, r=3, sloppy=False).replicas]
+        owned = {key: values[key] for key in keys[:count]}
         cluster.kill("c")
         table.set_many(owned)
         link = SlowLink(cluster, mbit, "c")
