@@ -17,7 +17,7 @@ PAGE_TABLES: Final = 100
 
 
 class CatalogSurvey(NamedTuple):
-    """What the background work needs to know about the tables."""
+    """The pending work and the streams of all tables, as of one read of the catalog."""
 
     progress: dict[str, object]  # The progress of each table that has pending work.
     streamless: frozenset[str]  # The storage tables that have no readable stream.

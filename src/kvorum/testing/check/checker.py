@@ -70,6 +70,8 @@ class Checker:
             "has_program_calls": self._has_program_calls,
             "runs": len(runs),
         }
+        # pytest's types do not declare extra attributes of a report, but pytest keeps them, and
+        # pytest-xdist sends them to the process that prints the summary.
         shown.reports[0].kvorum_check_outcome = outcome  # type: ignore[attr-defined]
         shown.report(last=runs[-1])
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)

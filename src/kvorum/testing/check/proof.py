@@ -70,7 +70,7 @@ Plan = Generator[Selection | None, Run, Verdict]
 
 @dataclass
 class Knowledge:
-    """What the earlier tests of a process have shown."""
+    """The bugs and risks that earlier tests in this process have proved or tried."""
 
     fails_on_risks: bool
     # The proved causes.

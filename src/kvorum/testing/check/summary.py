@@ -30,7 +30,7 @@ NOTHING_CHECKED: Final = (
 
 
 class CheckOutcome(TypedDict):
-    """What the runs of one test have shown."""
+    """The conclusion and the findings from all runs of one test."""
 
     conclusion: str  # The value of a ``Conclusion``.
     bugs: list[Finding]
