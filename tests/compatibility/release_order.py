@@ -32,7 +32,7 @@ NAMES = (
 # The first release that stores a summary of the records with each flush.
 FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
 # The first release whose nodes can run in one cluster with current nodes.
-FIRST_SUPPORTED = "0.3.0"
+FIRST_SUPPORTED = "0.4.0"
 
 RELEASES = [Path(__file__).parent / "releases" / name for name in NAMES]
 UNSUPPORTED = RELEASES[: NAMES.index(FIRST_SUPPORTED)]

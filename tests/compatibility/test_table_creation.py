@@ -11,7 +11,7 @@ import pytest
 import kvorum
 from kvorum.admin.hidden_tables import hidden_tables
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 ROUNDS = 10
 
 
-@pytest.fixture(scope="module", params=SUPPORTED[-2:], ids=lambda release: release.name)
+@pytest.fixture(scope="module", params=EARLIER_SUPPORTED, ids=lambda release: release.name)
 def clients(request, source_of, tmp_path_factory):
     """One client for each node. Node a runs the release, and b, c and d run this build."""
     port = free_port_range(4)

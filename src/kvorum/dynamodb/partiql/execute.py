@@ -190,7 +190,7 @@ def _reads_and_position(
     partitions = statement.partitions(schema.names[0], sort_name)
     # The possible lists of reads, by the digest in their tokens. New statements use the last one.
     plans = {digest[:8]: None if partitions is None else [*map(KeyRead, partitions)]}
-    # Compatibility with 0.3.0: it always reads whole partitions, and would misread this position.
+    # Compatibility with data of 0.3.0: the tokens that it issued refer to whole partitions.
     if (keys := key_reads(statement, schema)) is not None:
         plans[digest[8:16]] = keys
     position = _PagePosition([*plans][-1])

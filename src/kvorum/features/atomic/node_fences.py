@@ -13,7 +13,7 @@ outdated write from then on, however long the write was delayed:
 Writes that a leader has appended before remain in its log, where a backfill's reads settle them.
 
 The format is 1: the key is ``SPACE_FENCES`` and a table's id, and the value is the version (u64).
-Release 0.3.0 ignores these rows. A fence is removed when its table is dropped.
+A fence is removed when its table is dropped.
 """
 
 from collections.abc import Callable
@@ -51,7 +51,6 @@ class NodeFences:
     ) -> None:
         """Tell ``on_done`` whether all members have stored a fence, possibly before returning."""
         core = self._core
-        # Compatibility with 0.3.0: its nodes enforce only the fences in their partitions.
         if not core.store.writable or not all(
             core.peer_features.handles(member, FenceQuery) and core.env.reaches(member)
             for member in core.peer_ids

@@ -163,8 +163,7 @@ class ReplicaReads:
 
         Scans can differ harmlessly in where they stop.
         """
-        # Compatibility with 0.3.0: it returns the whole result instead of a digest.
-        if digest in (xxh3_64_digest(result), result):
+        if digest == xxh3_64_digest(result):
             return True
         key, end = read
         if digest is not None and not end and readers[0] == self._core.me:
@@ -261,8 +260,7 @@ class ReplicaReads:
             log_ends.clear()
         finally:
             buffer.notes_reads = notes_reads
-        is_unproven = len(query.reads) > 0 and is_in_record_space(query.reads[0][0])
-        return ReplicaReadResponse(query.query_id, log_ends, results, is_unproven)
+        return ReplicaReadResponse(query.query_id, log_ends, results)
 
     def _serve(
         self, log: RaftLog | None, table_id: bytes, start: bytes, end: bytes

@@ -30,8 +30,7 @@ class ReplicaReadResponse(Message, tag=311):
     # The results of as many reads as fit: a value, which is empty for a missing key, or an encoded
     # ``LeaderScanResult``. None means that the leader must serve the read.
     results: list[bytes | None]
-    # Compatibility with 0.3.0: its nodes ask a second owner only if this is set.
-    is_unproven: bool = False
+    is_unproven: bool = False  # Unused, but older nodes still send a value in this position.
 
 
 class LogSurveyQuery(Message, tag=312):

@@ -53,7 +53,7 @@ def test_fence_is_not_raised_while_a_member_is_down(cluster):
     assert raise_fence(cluster) == [False]
 
 
-def test_fence_is_not_raised_beside_an_older_release(cluster):
+def test_fence_is_not_raised_beside_a_node_that_cannot_store_it(cluster):
     learn_peer(node(cluster, "a"), 3, without=FenceQuery)
     assert raise_fence(cluster) == [False]
 

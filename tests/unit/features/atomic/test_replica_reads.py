@@ -82,14 +82,6 @@ def test_second_owner_returns_only_a_digest():
     assert digest == xxh3_64_digest(b"ann")
 
 
-def test_whole_result_from_an_older_node_confirms_a_read():
-    seats, _ = with_applied_value()
-    results = seats.start_read(1, [b"alice"])
-    seats.cluster[1].env.sent[0][1].digested = []
-    seats.cluster.settle()
-    assert results == [{0: b"ann"}]
-
-
 def test_owner_that_missed_a_write_does_not_confirm_the_old_record():
     seats, partition = with_applied_value()
     reader, other, stale = seats.ring.owners(partition)

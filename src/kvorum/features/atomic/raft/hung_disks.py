@@ -56,12 +56,8 @@ class HungDisks:
         This also starts the next check. The probes follow a local sync, so that a response shows
         that both disks work.
         """
-        core = self._core
-        self._after_sync(core.me, self.send_probes)
-        # Compatibility with 0.3.0: it cannot be asked.
-        return all(
-            self.works(one) or not core.peer_features.handles(one, DiskProbe) for one in members
-        )
+        self._after_sync(self._core.me, self.send_probes)
+        return all(self.works(member) for member in members)
 
     def on_probe(self, member: int, probe: DiskProbe) -> None:
         env = self._core.env
