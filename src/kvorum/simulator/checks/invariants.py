@@ -90,8 +90,8 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.records.causal_context import context_clock, context_dots
-from kvorum.model.records.merge import dot_set_of, values_by_dot
-from kvorum.model.records.reapable import reapable_at
+from kvorum.model.records.merge import dot_set_of, values_by_dot, without_data
+from kvorum.model.records.reapable import is_reapable, reapable_at
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.checks.convergence import differences, record_at
@@ -794,10 +794,16 @@ class InvariantChecker:
         world = self._world
         groups: dict[tuple[bytes, ...], list[str]] = {}
         record = b""
-        for machine in self._owners(history):
-            stored = record_at(machine, history.key)
+        records = {one.name: record_at(one, history.key) for one in self._owners(history)}
+        skew, wall = world.plan.config.max_clock_skew_ms * 1_000, EPOCH + world.schedule.now
+        for owner, stored in records.items():
             record = record or stored
-            groups.setdefault(self._comparable_content(history, stored), []).append(machine.name)
+            # Each owner discards the data of an expired value on its own timer, so the others may
+            # be about to follow. ``expiry.py`` checks that no owner does so too early.
+            is_expired = bool(stored) and is_reapable(stored, wall, skew)
+            is_discarded = is_expired and without_data(stored) in records.values()
+            content = without_data(stored) if is_discarded else stored
+            groups.setdefault(self._comparable_content(history, content), []).append(owner)
         name = history.versions[0].write.name
         if len(groups) > 1:
             sides = "; ".join(", ".join(names) for names in groups.values())
