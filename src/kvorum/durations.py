@@ -307,6 +307,7 @@ ORDER: Final[tuple[tuple[Callable[[], bool], str], ...]] = (
 # The number of round trips that must fit into each timeout that does not adapt to the network. With
 # a shorter timeout, every attempt between two distant regions would fail.
 ROUND_TRIPS: Final[dict[Duration, int]] = {
+    UNRESPONSIVE_AFTER: 1,
     HANDSHAKE_TIMEOUT: 2,
     QUERY_TIMEOUT: 1,
     BALLOT_TIMEOUT: 2,

@@ -43,6 +43,7 @@ def test_timeouts_stay_longer_than_the_round_trip_between_regions() -> None:
     drawn = [with_scaled_durations(replace(distant, seed=seed), True) for seed in range(150)]
     assert min(plan.durations.get("backup_poll_timeout", 100) for plan in drawn) == 40
     assert min(plan.durations.get("ballot_timeout", 100) for plan in drawn) == 65
+    assert min(plan.durations.get("unresponsive_after", 100) for plan in drawn) == 65
 
 
 def test_durations_are_scaled_only_during_their_run() -> None:
