@@ -4,7 +4,7 @@ Nearly all records are written directly into the files of three stopped nodes. T
 a cold page cache, each in a control group that limits its memory, including the page cache. Each
 step runs once, at each size:
 
-  small table  lists 5,000 records of another table, whose records lie between the others
+  small table  lists 5,000 records of another table, whose keys are spread over the ring
   get          reads 5,000 random records
   backup       runs kvorum backup
   put          replaces random records, until the write buffer has been flushed once
@@ -77,6 +77,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     setup = {
         "data": plan.data_set,
         "engine": plan.engine,
+        "layout": plan.layout,
         "records": full.records,
         "files_mb": round(full.file_bytes / 1e6),
         "memory_mb": plan.memory_megabytes,
@@ -97,6 +98,7 @@ def command(
         str, typer.Option(help="native (values of 500 bytes) or items (DynamoDB items of 2 kB).")
     ] = Plan().data_set,
     engine: Annotated[str, typer.Option(help="lmdb or rocksdb.")] = Plan().engine,
+    layout: Annotated[str, typer.Option(help="table or ring.")] = Plan().layout,
     only: Annotated[list[str] | None, typer.Option(help="Select a step. Repeatable.")] = None,
     is_compiled: IsCompiled = False,
     build: Build = None,
@@ -107,7 +109,10 @@ def command(
         raise typer.BadParameter(f"it must be {' or '.join(DATA_SETS)}", param_hint="--data")
     if engine not in DATA_SETS[data].file_bytes:
         raise typer.BadParameter("it must be lmdb or rocksdb", param_hint="--engine")
+    if layout not in ("table", "ring"):
+        raise typer.BadParameter("it must be table or ring", param_hint="--layout")
     steps = tuple(step for step in STEPS if not only or step in only)
     require_some(steps, only or ())
     with running_build(build, is_compiled):
-        run(Plan(megabytes, memory_megabytes, data, engine, steps), Console(), results)
+        plan = Plan(megabytes, memory_megabytes, data, engine, steps, layout=layout)
+        run(plan, Console(), results)

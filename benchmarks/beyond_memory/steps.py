@@ -56,6 +56,7 @@ class Plan(NamedTuple):
     steps: tuple[str, ...] = STEPS
     requests: int = 5000  # The number of gets, of missed writes, and of the small table's records.
     partitions: int = DEFAULT_PARTITIONS
+    layout: str = "table"
 
     @property
     def flush_bytes(self) -> int:
@@ -108,6 +109,10 @@ class Run:
 
     def load(self, on_progress: Callable[[str], None]) -> None:
         """Create the records, and restart the nodes under their limits, with a cold cache."""
+        layout = self._plan.layout
+        for node in self._nodes:
+            self._client.convert_layout(node.name, layout)
+            self._wait_for(node, lambda one: one.layout == layout and one.converted_percent < 0)
         self._data.create()
         self._client.create_table("small", resolution="lww")
         small = {f"key {number}": os.urandom(200) for number in range(self._plan.requests)}

@@ -154,13 +154,13 @@ def test_many_nodes_benchmark_compares_each_load(tmp_path: Path):
 
 
 @requires("linux")
-@pytest.mark.parametrize("data_set", ["native", "items"])
+@pytest.mark.parametrize(("data_set", "layout"), [("native", "table"), ("items", "ring")])
 def test_beyond_memory_benchmark_runs_every_step(
-    data_set: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    data_set: str, layout: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(memory_steps, "SETTLE_SECONDS_MAX", 0.0)
     monkeypatch.setattr(memory_steps.Plan, "flush_bytes", 1 << 20)
-    plan = memory_steps.Plan(10, 0, data_set, requests=50, partitions=16)
+    plan = memory_steps.Plan(10, 0, data_set, requests=50, partitions=16, layout=layout)
     rows = beyond_memory.run(plan, Console(quiet=True), tmp_path)
 
     assert [row["step"] for row in rows] == list(memory_steps.STEPS)
