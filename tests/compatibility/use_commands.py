@@ -74,6 +74,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
     if "kvorum spread" in offered:
         use_machine_options(shell, ask)
         use_lifetimes_and_mysql_escapes(shell, ask)
+    if "kvorum convert-layout" in offered:
+        use_bulk_deletes_and_layouts(shell, nodes, ask)
     start_nodes(shell, cluster)
 
 
@@ -573,6 +575,22 @@ def use_lifetimes_and_mysql_escapes(shell: CommandLine, ask: Any) -> None:
     file.write_text('id,text\nmysql,"a\\\nb"\n')
     ask("import", str(file), "--key", "id", "--value", "text", "--escape", "mysql")
     assert ask("get", "mysql")["values"][0]["text"] == "a\nb"
+
+
+def use_bulk_deletes_and_layouts(shell: CommandLine, nodes: str, ask: Any) -> None:
+    for key in ("old/1", "old/2", "listed"):
+        ask("put", key, "x")
+    assert ask("delete", "--prefix", "old/", "--yes")["keys"] == 2
+    assert ask("delete", "--stdin", "--yes", given="listed\n")["keys"] == 1
+    assert ask("status")["nodes"]["a"]["layout"] == "ring"
+    for words in (
+        # The command would refuse, because one node of this cluster runs an earlier release.
+        ("convert-layout", "a", "--to", "table", "--nodes", nodes, "-N", nodes, "--json", "--help"),
+        ("remove", "b", "--lost", "--ignore-disk-space", "--help"),
+        ("simulate", "--layouts", "--help"),
+    ):
+        result = shell.run(*words)
+        assert result.code == 0, (words, result)
 
 
 def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:

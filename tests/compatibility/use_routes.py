@@ -7,6 +7,8 @@ from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import uuid4
 
+from kvorum import Client
+from kvorum.client.dynamodb import DynamoRequest
 from kvorum.client.net.addresses import Address
 from tests.compatibility.interface import Promises
 from tests.support.processes.http import HttpResponse, ask
@@ -291,6 +293,26 @@ def use_element_editor(api: Api) -> None:
     place = {"table": "http-set", "key": "bob", "sort_key": "x", "encoding": "text"}
     changed = api.ask("POST /api/elements", body={**place, "before": [], "after": ["vip"]})
     assert changed.json()["outcome"] == "ok"
+
+
+def use_value_and_item_editors(api: Api, client: Client) -> None:
+    """Edit a value and a DynamoDB item, as the admin page does."""
+    value = {"table": "default", "key": "edited", "sort_key": "x"}
+    api.ask("POST /api/key", body={**value, "value": "book", "expiry_us": 0})
+    editable = api.ask("GET /api/editable", query={**value, "encoding": "text"}).json()
+    assert editable["values"][0]["value"] == {"text": "book"}
+    table = {
+        "TableName": "items",
+        "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+        "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+        "BillingMode": "PAY_PER_REQUEST",
+    }
+    item = {"id": {"S": "ann"}}
+    for call in (("CreateTable", table), ("PutItem", {"TableName": "items", "Item": item})):
+        assert client.runtime.run(DynamoRequest(*call)).status == 200
+    edit = {"before": json.dumps(item), "after": json.dumps({**item, "age": {"N": "7"}})}
+    changed = api.ask("POST /api/item", body={"table": "dynamodb.items", **edit})
+    assert changed.json()["attributes"] == ["age"]
 
 
 def use_administration_port(api: Api, offered: Promises) -> None:

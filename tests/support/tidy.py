@@ -31,6 +31,7 @@ RELEASE_NAMES = (
     "0.3.0",
     "0.4.0",
     "0.5.0",
+    "0.6.0",
 )
 # The releases whose nodes can run in one cluster with current nodes.
 SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.4.0") :]
