@@ -282,7 +282,7 @@ def test_check_proves_the_bugs_and_lists_the_risks_and_other_failures_apart(tmp_
     assert failed_tests(output) == {"test_fails_anyway", *BUGS.values()}
     (second_page,) = (one for one in document["findings"] if one["function"] == "continues_once")
     assert "ExclusiveStartKey" in PROGRAM.splitlines()[second_page["line"] - 1]
-    assert re.search(r"13 bugs, 4 risks.*own_write.*Risks.*exists", output, re.DOTALL)
+    assert re.search(r"13 bugs, 4 risks.*own_write.*Risks.*exists.*Fix: ", output, re.DOTALL)
 
 
 def test_risks_can_fail_their_tests_also_under_xdist(tmp_path):

@@ -103,6 +103,7 @@ class Summary:
             yield f"Risks, which depend on how the program is called.{effect}"
         for risk in risks[:SHOWN_MAX]:
             yield f"{place_of(risk)}: [{risk['behavior']}] {risk['problem']}"
+            yield f"    Fix: {risk['fix']}"
         if bugs[SHOWN_MAX:] or risks[SHOWN_MAX:]:
             yield "To list all of them, add --kvorum-findings FILE."
         yield from how_to_accept([*bugs, *risks])
