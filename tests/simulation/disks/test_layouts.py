@@ -87,7 +87,7 @@ def test_command_converts_one_machine_at_a_time_in_both_directions(cluster, monk
     assert "layout: ring on a, c" in kvorum("status").out
     assert kvorum("convert-layout", "--to", "table").code == 0
     assert {files_of(cluster, name) for name in "abc"} == {(3, 0, 2 * RECORDS)}
-    assert "layout" not in kvorum("status").out
+    assert "layout: table\n" in kvorum("status").out
     assert_has_values(cluster, "a")
 
 

@@ -364,7 +364,7 @@ def _show_software(statuses: Statuses) -> None:
 
 
 def _show_layouts(statuses: Statuses) -> None:
-    """Name the nodes that lack the table layout, and show the progress of conversions."""
+    """Show the layout of the nodes that responded, and the progress of conversions."""
     durable = [answer for answer in answers_in(statuses).values() if answer.layout]
     converting = [answer for answer in durable if answer.converted_percent >= 0]
     ring = [one.name for one in durable if one.layout == Layout.RING and one not in converting]
@@ -372,6 +372,8 @@ def _show_layouts(statuses: Statuses) -> None:
         out.line("layout: ring")
     elif ring:
         out.line(f"layout: ring on {', '.join(ring)}, but not on the other nodes")
+    elif durable and not converting and all(one.layout == Layout.TABLE for one in durable):
+        out.line("layout: table")
     for answer in converting:
         text = f"{answer.name} {conversion_text(answer)}"
         out.line(Styled(text, YELLOW) if answer.conversion_obstacle else text)
