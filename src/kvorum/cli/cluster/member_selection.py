@@ -9,12 +9,14 @@ import shlex
 from collections.abc import Iterable, Sequence
 
 from kvorum.errors import BadRequest
+from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.machines import (
     machine_begun_as,
     machine_named,
     machines_of,
     unambiguous_name,
 )
+from kvorum.model.cluster.node_names import number_of
 from kvorum.model.cluster.topology import Member, Topology
 
 
@@ -72,6 +74,14 @@ def _node_named(topology: Topology, name: str) -> Member | None:
 def _unknown_name_text(topology: Topology, name: str) -> str:
     nodes = f"the nodes are {', '.join(member.name for member in topology.members)}"
     machines = machines_of(topology.members)
+    if any(
+        is_loopback(member.host) and (number_of(member.name, name) or member.host == name)
+        for member in topology.members
+    ):
+        return (
+            f"{name!r} is not a machine, because each node with a loopback address counts as a "
+            f"machine of its own. Name a node instead; {nodes}"
+        )
     if len(machines) == len(topology.members):
         return f"there is no node {name!r}; {nodes}"
     known = ", ".join(machine.name for machine in machines)
