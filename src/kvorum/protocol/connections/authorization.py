@@ -10,6 +10,7 @@ The right that each control request requires is declared with its handler, in
 """
 
 import hmac
+import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -32,6 +33,7 @@ from kvorum.model.table_owners import is_truncated, owner_of, owner_of_name, res
 from kvorum.model.tables import (
     CONSUMERS,
     DEAD_LETTERS,
+    LOCKS,
     TableSettings,
     is_dynamodb_storage,
     is_internal,
@@ -89,7 +91,7 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT
-from kvorum.wire.messages import TableList
+from kvorum.wire.messages import TableCreate, TableList
 from kvorum.wire.messages.backup import RESTORE
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.consumers import ConsumerList
@@ -233,10 +235,13 @@ class Access(CallerPolicy):
             caller.user == OWNER or self._users.level(caller.user, EVERYTHING) == AccessLevel.ADMIN
         )
 
-    def refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
+    def refusal(
+        self, caller: Caller, need: RequiredRight, resolution: str = ""
+    ) -> NotAllowed | None:
         """Return an error if the caller lacks the required right, and otherwise None.
 
         If ``need`` names an internal table, the right must cover the table that it belongs to.
+        ``resolution`` is that of a table which the caller wants to create, for the error's advice.
         """
         level, name = need.level, need.tables
         if name.startswith(INTERNAL_PREFIX) and (consumer := consumer_of(name)) is not None:
@@ -248,9 +253,11 @@ class Access(CallerPolicy):
             if level == AccessLevel.WRITE and is_dynamodb_storage(table):
                 level = AccessLevel.ADMIN  # Such a write would bypass the API's validation.
             need = RequiredRight(level, owner_of(table))
-        return self.public_refusal(caller, need)
+        return self.public_refusal(caller, need, resolution)
 
-    def public_refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
+    def public_refusal(
+        self, caller: Caller, need: RequiredRight, resolution: str = ""
+    ) -> NotAllowed | None:
         """Like ``refusal``, for a name that a user gave, even if it resembles an internal name."""
         if not self._is_valid(caller):
             self._node.env.report("not_allowed", **identity_of(caller), wanted="a valid key")
@@ -277,7 +284,11 @@ class Access(CallerPolicy):
             and "*" not in need.tables
             and self._tables.by_name(need.tables) is None
         ):
-            advice = f"kvorum table create {tables}; or {advice}"
+            kind = f" --resolution {shlex.quote(resolution)}" if resolution else ""
+            advice = f"kvorum table create {tables}{kind}; or {advice}"
+        elif need.tables == LOCKS and need.level == AccessLevel.READ:
+            # Acquiring a lock begins with a read, but the right to read would not be enough.
+            advice = f"kvorum user set {caller.user} --write {LOCKS} (or --read, only to see locks)"
         return NotAllowed(
             f"user {caller.user} is not allowed to {wanted} (allowed: {rights}). An "
             f"administrator can run: {advice}"
@@ -531,8 +542,9 @@ class Access(CallerPolicy):
         needs = self.required_rights(message)
         if not needs and isinstance(message, TableList | DynamoQuery):
             needs = [NO_RIGHT]  # These need no particular right, but still a valid key.
+        resolution = message.resolution if isinstance(message, TableCreate) else ""
         for need in needs:
-            if refusal := self.refusal(caller, need):
+            if refusal := self.refusal(caller, need, resolution):
                 return refusal
             for key in requested_keys(message) if need.tables in SHARED_TABLES else ():
                 if key_refusal := self.key_refusal(caller, need, key):

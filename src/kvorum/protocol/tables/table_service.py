@@ -503,10 +503,15 @@ class Tables:
         """Raise ``BadRequest`` if an existing table lacks a setting that a request specifies."""
         differences = difference(held, wanted, create.options)
         if differences := differences or self._limit_differences(held.id, create.limits):
-            fixed = ", ".join(FIXED_AT_CREATION)
+            advice = "set_table() or kvorum table set can change them"
+            if difference(held, wanted, create.options.keys() & FIXED_AT_CREATION):
+                advice = (
+                    f"the {', '.join(FIXED_AT_CREATION)} cannot be changed, so use another name, "
+                    "or drop the table, which deletes its records"
+                )
             raise BadRequest(
-                f"table {create.name!r} already exists with different settings (set_table() "
-                f"or kvorum table set can change any except the {fixed}): {differences}"
+                f"table {create.name!r} already exists with different settings ({advice}): "
+                f"{differences}"
             )
 
     def _on_created(

@@ -223,6 +223,19 @@ def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
     assert "kvorum table create" not in text
 
 
+def test_suggested_command_creates_the_table_with_the_requested_resolution() -> None:
+    harness, access = secure_node()
+    create = encode(wire.TableCreate(1, "defects", resolution="map"))
+    [text] = permission_errors(harness, access, Caller("reader", 1), create)
+    assert_mentions(text, "kvorum table create defects --resolution map")
+
+
+def test_denied_read_of_a_lock_suggests_the_right_to_write() -> None:
+    _, access = secure_node()
+    refusal = access.refusal(Caller("reader", 1), RequiredRight(AccessLevel.READ, "kvorum.locks"))
+    assert_mentions(str(refusal), "kvorum user set reader --write kvorum.locks")
+
+
 def test_denied_cluster_request_does_not_suggest_creating_a_table() -> None:
     harness, access = secure_node()
     harness.node.tables.learn([], [AclRegister("reader", EVERYTHING, 1, level=AccessLevel.READ)])
