@@ -157,6 +157,14 @@ def test_creating_an_existing_table_compares_only_the_specified_settings() -> No
         assert refusal_of(harness, TableCreate(3, "carts", **choices)).text.endswith(cause)
 
 
+def test_refusal_of_an_existing_table_suggests_a_drop_only_for_another_resolution() -> None:
+    harness = single_node()
+    other_type = refusal_of(harness, TableCreate(1, "default", resolution="map")).text
+    assert ("drop" in other_type, "table set" in other_type) == (True, False)
+    other_limit = refusal_of(harness, TableCreate(2, "default", max_siblings=7)).text
+    assert ("drop" in other_limit, "table set" in other_limit) == (False, True)
+
+
 @pytest.mark.parametrize(
     ("message", "text"),
     [
