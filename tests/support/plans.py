@@ -227,9 +227,10 @@ def draw_slow_links(seed: int) -> Plan:
     """Return a plan with the usual faults, in which a value needs up to 0.1 s to leave its host."""
     plan = draw_atomic(seed) if seed % 2 else draw_plan(seed)
     # A record with four siblings needs 0.4 s for each hop, so no read of it fits a short timeout.
+    # Clients that gave up after a second would also fill the links with abandoned responses.
     config = msgspec.structs.replace(plan.config, request_timeout_ms=3_000)
-    work = plan.work[::4]
-    return replace(plan, config=config, bandwidth=2_000_000, value_bytes=25_000, work=work)
+    plan = replace(plan, config=config, client_timeout=max(plan.client_timeout, 2 * SECOND))
+    return replace(plan, bandwidth=2_000_000, value_bytes=25_000, work=plan.work[::4])
 
 
 def draw_frozen_node(seed: int, lww: bool = False) -> Plan:
