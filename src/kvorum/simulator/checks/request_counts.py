@@ -82,6 +82,8 @@ class RequestCounts:
             series = waiting.pop(number, None)
             if series is None or _is_table_in_doubt(frame, series):
                 continue
+            if outcome == "refused" and port.process.node.registry.live(series[0]) is None:
+                continue  # A node that has just started can refuse before it knows the table.
             if outcome:
                 self._traffic[port.process].responses[series, outcome] += 1
 
