@@ -89,6 +89,8 @@ def test_command_converts_one_machine_at_a_time_in_both_directions(cluster, monk
     assert {files_of(cluster, name) for name in "abc"} == {(3, 0, 2 * RECORDS)}
     assert "layout: table\n" in kvorum("status").out
     assert_has_values(cluster, "a")
+    cluster.kill("c")
+    assert "layout: table on the nodes" in kvorum("status").out
 
 
 def test_conversion_survives_a_power_loss_and_can_be_reversed_halfway(cluster):

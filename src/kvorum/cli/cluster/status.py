@@ -364,16 +364,18 @@ def _show_software(statuses: Statuses) -> None:
 
 
 def _show_layouts(statuses: Statuses) -> None:
-    """Show the layout of the nodes that responded, and the progress of conversions."""
+    """Show the layout of the nodes, and the progress of conversions."""
     durable = [answer for answer in answers_in(statuses).values() if answer.layout]
     converting = [answer for answer in durable if answer.converted_percent >= 0]
     ring = [one.name for one in durable if one.layout == Layout.RING and one not in converting]
+    # An unreachable node may have the other layout, which would prevent its rollback.
+    scope = "" if len(answers_in(statuses)) == len(statuses) else " on the nodes that responded"
     if ring and len(ring) == len(durable):
-        out.line("layout: ring")
+        out.line(f"layout: ring{scope}")
     elif ring:
         out.line(f"layout: ring on {', '.join(ring)}, but not on the other nodes")
     elif durable and not converting and all(one.layout == Layout.TABLE for one in durable):
-        out.line("layout: table")
+        out.line(f"layout: table{scope}")
     for answer in converting:
         text = f"{answer.name} {conversion_text(answer)}"
         out.line(Styled(text, YELLOW) if answer.conversion_obstacle else text)
