@@ -343,6 +343,10 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def send_read(self, link: Link) -> bool:
+        if link.on_demand and not link.connected:
+            # A peer has asked for the connection for large records, which is not open yet.
+            link.wait(self, self.env.now)
+            return True
         entry = pack_range(self._first, self._encoded_query, self.replicas.epoch, self.generation)
         return link.send_op(entry, self)
 
