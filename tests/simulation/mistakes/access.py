@@ -36,10 +36,10 @@ def caches_rights_per_connection(patch: Patch) -> None:
     # Each connection has its own ``Caller`` object.
     granted: dict[tuple[int, RequiredRight], Caller] = {}
 
-    def refusal(self: Access, caller: Caller, need: RequiredRight) -> NotAllowed | None:
+    def refusal(self: Access, caller: Caller, need: RequiredRight, *more: str) -> NotAllowed | None:
         if (id(caller), need) in granted:
             return None
-        error = original(self, caller, need)
+        error = original(self, caller, need, *more)
         if error is None:
             granted[id(caller), need] = caller
         return error
@@ -76,10 +76,10 @@ def admits_everybody_while_it_has_no_users(patch: Patch) -> None:
     def holds(self: Access, caller: Caller) -> bool:
         return not self._node.tables.users.users() or original_holds(self, caller)
 
-    def refusal(self: Access, caller: Caller, need: RequiredRight) -> NotAllowed | None:
+    def refusal(self: Access, caller: Caller, need: RequiredRight, *more: str) -> NotAllowed | None:
         if not self._node.tables.users.users():
             return None
-        return original(self, caller, need)
+        return original(self, caller, need, *more)
 
     original_holds = Access._is_valid
     patch.setattr(Access, "_is_valid", holds)
