@@ -24,6 +24,7 @@ from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.tables.rate_limiter import keys_in, table_in
 from kvorum.wire.client_frames import (
+    AGE_KNOWN,
     CHANGE,
     DEFAULT,
     FAILURE_HEAD_BYTES,
@@ -73,6 +74,7 @@ class NodeCall(ClientChannel):
         "_call_id",
         "_counted_at",
         "_has_work_limit",
+        "_is_client_retry",
         "_number",
         "_requests_per_yield",
         "_requests_sent",
@@ -96,7 +98,9 @@ class NodeCall(ClientChannel):
         self._runtime = runtime
         self.node = runtime.node
         self.env = env = runtime.node.env
-        self.is_retry = client.is_retry()
+        self._is_client_retry = client.is_retry()
+        # Also becomes true if this node repeats a write whose outcome it does not know.
+        self.is_retry = self._is_client_retry
         # The earliest time at which the request may have arrived, by the monotonic clock.
         # ``_arrived_wall`` is the same moment by the wall clock.
         self._arrived = env.now - waited_us
@@ -408,6 +412,7 @@ class NodeCall(ClientChannel):
         recognized. A change that must happen only once therefore has to pass the ``age`` of its
         call.
         """
+        age_flag = 0 if put_id and self._is_client_retry else AGE_KNOWN
         put_id = put_id or self.new_put_id()
         sent = self.node.handshakes.steady - age
         partition_key, sort_key = key
@@ -428,7 +433,7 @@ class NodeCall(ClientChannel):
             DEFAULT,
             DEFAULT,
             0,
-            RESENT if self.is_retry else 0,
+            RESENT | age_flag if self.is_retry else 0,
         )
 
     def new_put_id(self) -> bytes:

@@ -258,6 +258,12 @@ class Exemption(Enum):
         "reference/dynamodb.md#interrupted-transactions",
         "can also leave a small commit record that never expires",
     )
+    # An SDK's retry that a leader refuses as a possible duplicate, if the plan compacts logs early.
+    FORGOTTEN_PUT_IDS = KnownFault(
+        "a replica that restarts or catches up lacks the put ids of compacted entries",
+        "reference/dynamodb.md#outages",
+        "Retries can also fail for a minute after a node",
+    )
     # A put with fewer than ``w`` acknowledgments, in a region that has fewer than ``w`` owners.
     TOO_FEW_OWNERS = KnownFault("a region with fewer owners than w lowers the write quorum")
     # In the accident runs, an unavailable table that status does not list.

@@ -58,11 +58,14 @@ CHANGE: Final = 64
 # fields, and ``r`` is 1 for a reverse scan. With ``WHOLE_RECORD``, the scan returns whole records.
 # ``sloppy`` is the number of records that the sender wants, which is only a hint.
 LEADER_SCAN: Final = 4
-# In a put, the next three flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
+# In a put, the next four flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
 RESENT: Final = 1  # Retry flag: the client might have sent this put before.
 # Retry flag: the put must not be written before an earlier put of its client, its *predecessor*.
 # The field of the lowest open counter then holds two distances instead (``following``).
 FOLLOWS: Final = 2
+# Retry flag, only with ``RESENT``: no attempt was sent before ``first_sent``. Without this flag, a
+# resent function call may be the retry of an AWS SDK, whose first attempt has an unknown age.
+AGE_KNOWN: Final = 4
 RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
 DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
@@ -236,7 +239,7 @@ class PutRequest:
     )  # fmt: skip
 
     flags: int
-    retry_flags: int  # The flags ``RESENT``, ``FOLLOWS`` and ``RELAYED``.
+    retry_flags: int  # The flags ``RESENT``, ``FOLLOWS``, ``AGE_KNOWN`` and ``RELAYED``.
     lifetime: int  # The encoded deadline of this attempt, or 0 if it has none.
     number: int  # The request number, which the response repeats.
     # The table's setting applies if ``w`` or ``ttl`` is 0, or if ``durability`` or ``sloppy`` is
@@ -495,7 +498,8 @@ def put_id_of(payload: bytes) -> tuple[bytes, int]:
 
 def as_retry(payload: bytes) -> bytes:
     """Return the payload of a put with the flag ``RESENT``, which marks it as a retry."""
-    flags = bytes((payload[RETRY_FLAGS_OFFSET] | RESENT,))
+    old = payload[RETRY_FLAGS_OFFSET]
+    flags = bytes((old if old & RESENT else old | RESENT | AGE_KNOWN,))
     return payload[:RETRY_FLAGS_OFFSET] + flags + payload[RETRY_FLAGS_OFFSET + 1 :]
 
 

@@ -119,6 +119,7 @@ from kvorum.protocol.requests.validation import (
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.client_frames import (
+    AGE_KNOWN,
     CHANGE,
     DEFAULT,
     FORWARDED,
@@ -724,7 +725,7 @@ class AtomicRequests(TableKind):
             self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
             return True
         if put.first_sent <= log.put_ids_since or (
-            put.retry_flags & RESENT
+            put.retry_flags & (RESENT | AGE_KNOWN) == RESENT
             and put.first_sent - window <= log.put_ids_since
             and put.content_type.startswith(FUNCTION_PREFIX)
             and may_have_forgotten(self._core.store, log, put.table_id, self.env.wall - window)
