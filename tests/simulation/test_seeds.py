@@ -140,9 +140,3 @@ def test_guarantees_hold_for_each_specialized_kind_of_simulation(
     draw: PlanGenerator, seeds: int
 ) -> None:
     assert_seeds_pass(draw, seeds)
-
-
-@pytest.mark.long
-def test_range_read_waits_for_a_large_connection_that_is_opened_on_demand() -> None:
-    """In this plan of 13 nodes, a node that is no owner must read a large chunk from all owners."""
-    check(run_seed(63_000_131, draw_ranges))

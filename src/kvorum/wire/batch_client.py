@@ -569,6 +569,13 @@ class Link:
         self._dirty.append(self)
         self._in_use[self.peer] = None
 
+    def connect_on_demand(self, handler: ReplyHandler, now: int) -> bool:
+        """``wait`` and return True if the connection is opened on demand and is not open yet."""
+        if self.connected or not self.on_demand:
+            return False
+        self.wait(handler, now)
+        return True
+
     def request_connection(self) -> None:
         """Ask the event loop to connect to a peer that has no permanent connection.
 

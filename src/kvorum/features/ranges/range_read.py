@@ -343,10 +343,6 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def send_read(self, link: Link) -> bool:
-        if link.on_demand and not link.connected:
-            # A peer has asked for the connection for large records, which is not open yet.
-            link.wait(self, self.env.now)
-            return True
         entry = pack_range(self._first, self._encoded_query, self.replicas.epoch, self.generation)
         return link.send_op(entry, self)
 
@@ -358,11 +354,7 @@ class RangeChunkCoordinator(RestartableRead):
         large_link = self.env.large_links[link.peer]
         if large_link.state == RESPONSIVE:
             link = large_link
-        if link.on_demand and not link.connected:
-            # Connect first, because ``send_op`` fails without a connection.
-            link.wait(handler, self.env.now)
-            return True
-        return link.send_op(
+        return link.connect_on_demand(handler, self.env.now) or link.send_op(
             pack_range(self._first, self._encoded_query, epoch, self.generation), handler
         )
 

@@ -72,7 +72,10 @@ class RemoteRegionRead(ReplyHandler):
         owner = self._owner
         if status == USE_LARGE_CONNECTION and owner is not None and owner.member == peer:
             self.get.on_remote_record_large()
-            if self.get.send_remote_read(owner.large_link, self._epoch, self):
+            link = owner.large_link
+            if link.connect_on_demand(self, self.get.env.now):
+                return
+            if self.get.send_remote_read(link, self._epoch, self):
                 return
         if status == STALE_GENERATION:
             # Stop waiting for this owner. The owner might have removed tombstones since the read

@@ -362,10 +362,10 @@ class QuorumRead(ReplyHandler):
 
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        if status == USE_LARGE_CONNECTION and self.send_read(
-            self.replicas.by_member[peer].large_link
-        ):
-            return
+        if status == USE_LARGE_CONNECTION:
+            link = self.replicas.by_member[peer].large_link
+            if link.connect_on_demand(self, self.env.now) or self.send_read(link):
+                return
         if status == STALE_GENERATION:
             if not self.answered:
                 self.on_stale_generation(payload)
@@ -582,19 +582,21 @@ class QuorumRead(ReplyHandler):
 
     def repair_local(self, key: bytes, record: bytes) -> None:
         """Hook: merge a record into the local replica."""
-        if self.replicas.hinted:
-            # Do not repair the local record, because it is only a hint. The hint is handed to the
-            # owners and removed when they are available again.
-            return
+        if not self.replicas.my_bit & self.replicas.owner_mask:
+            return  # See ``repair_peer``.
         self.env.counters.own_repairs += 1
         copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)
         self.core.replica.repair(key, copy, self.generation)
 
     def repair_peer(self, peer: int, key: bytes, record: bytes) -> None:
-        """Send the merged record of a key to a peer, unless the peer is a fallback node."""
+        """Send the merged record of a key to a peer, if the peer is an owner.
+
+        A fallback node has only a hint, which it hands to the owners. A future owner receives the
+        record with its partition, and must not get it while that transfer waits for disk space.
+        """
         env = self.env
         owner = self.replicas.by_member[peer]
-        if owner.bit & self.replicas.fallback_mask or env.faults.hit("repair.drop"):
+        if not owner.bit & self.replicas.owner_mask or env.faults.hit("repair.drop"):
             return
         env.counters.read_repairs += 1
         copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)

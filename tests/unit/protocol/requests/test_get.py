@@ -82,6 +82,21 @@ def test_read_of_a_large_record_is_retried_on_the_connection_for_large_records()
     assert get_result(harness).known
 
 
+def test_get_waits_for_a_large_connection_that_is_opened_on_demand() -> None:
+    harness = connected()
+    record = write_record(harness, bytes(harness.config.large_bytes + 1))
+    harness.get(r=2)
+    (first,) = [member for member in harness.others if harness.asked(member)]
+    link = harness.env.large_links[first]
+    link.close()
+    link.on_demand = True
+    harness.answers(first, USE_LARGE_CONNECTION)
+    link.open(harness.env.now)
+    harness.advance(10_000)
+    harness.answers(first, a_record(record), large=True)
+    assert get_result(harness).known
+
+
 def test_injected_fault_makes_get_hedge_immediately() -> None:
     harness = connected()
     harness.env.faults = HitsAt("get.hedge_at_once")

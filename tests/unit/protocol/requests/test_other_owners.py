@@ -164,3 +164,17 @@ def test_fallback_node_queries_the_new_owners_after_a_topology_change() -> None:
     harness.accepts(5)
     result = harness.client.found()
     assert {*result.replicas} <= {4, 5}
+
+
+def test_read_repair_skips_a_future_owner() -> None:
+    """Repairs would otherwise fill the disk of a node whose transfer is waiting for space."""
+    scenario = MoveScenario()
+    harness = scenario.harness
+    harness.hold()
+    scenario.reassign(next_owners=(1, 2, 4), fallbacks=(5,))
+    harness.disconnect(3)
+    harness.get(r=3)
+    for member in (2, 4):
+        harness.answers(member, OK)
+    assert harness.client.found().values == (b"book",)
+    assert (scenario.asked(2), scenario.asked(4)) == ([OP_PUT], [])
