@@ -106,6 +106,11 @@ class DiskSpace:
     def is_critical(self) -> bool:
         return self.meter.level is SpaceLevel.CRITICAL
 
+    def refuses_replica(self, record_bytes: int) -> bool:
+        """Return whether there is no room for new data that another replica has accepted."""
+        meter = self.meter
+        return meter.level is SpaceLevel.CRITICAL or record_bytes > meter.record_bytes_max
+
     def pauses(self, partition: int) -> bool:
         """Return whether the transfer of a partition to this node must wait for space.
 

@@ -71,8 +71,11 @@ RETRY_LATER: Final = StorageError("the batch is deferred")
 POSTPONED_READ_US: Final = 20_000
 
 
-def _adds_data(stored: bytes | None, copy: bytes) -> bool:
-    """Return whether a received record is neither a delete nor already known."""
+def _adds_data(stored: bytes | None, copy: bytes, bytes_max: int) -> bool:
+    """Return whether a received record is neither a delete nor already known.
+
+    A record that shrinks counts only if more than ``bytes_max`` of it must be written again.
+    """
     try:
         offset = checked_record_offset(copy)
     except RecordInvalid:
@@ -84,7 +87,7 @@ def _adds_data(stored: bytes | None, copy: bytes) -> bool:
     # Even a value of the same size takes new space in an engine that compacts.
     held = record_of(stored)
     merged = merge(held, copy[offset:])
-    return merged != held and len(merged) >= len(held)
+    return merged != held and len(merged) >= min(len(held), bytes_max)
 
 
 class ReplicaHandler(BatchHandler):
@@ -189,7 +192,7 @@ class ReplicaHandler(BatchHandler):
             return self._refuse(key, generation, epoch)
         counters = self._env.counters
         stored = self._records.get(key)
-        if self._space.is_critical and _adds_data(stored, copy):
+        if self._space.refuses_replica(len(copy)) and self._needs_space(stored, copy):
             return self._refuse_for_space()
         if stored:
             successor = plain_successor(stored, copy) or longer_successor(stored, copy)
@@ -335,7 +338,7 @@ class ReplicaHandler(BatchHandler):
             or table_id_of(key) in self._dropped
         ):
             return self._refuse(key, generation, epoch, True)
-        if self._space.is_full and _adds_data(None, body[HINT_BYTES:]):
+        if self._space.is_full and self._needs_space(None, body[HINT_BYTES:]):
             return self._refuse_for_space()
         owner, w, disks = unpack_hint(body, 0)
         status = self._hints.keep_hint(key, owner, w, disks, body[HINT_BYTES:])
@@ -361,6 +364,9 @@ class ReplicaHandler(BatchHandler):
             return MALFORMED
         status, self.payload = handler(partition, epoch, body)
         return status
+
+    def _needs_space(self, stored: bytes | None, copy: bytes) -> bool:
+        return _adds_data(stored, copy, self._space.meter.record_bytes_max)
 
     def _refuse_for_space(self) -> int:
         self._env.counters.replica_refusals += 1
@@ -450,7 +456,10 @@ class ReplicaHandler(BatchHandler):
             self._writable[partition] == generation
             and not self._forbidden[partition] & WRITE
             and not self._buffer.refusal
-            and not (self._space.is_critical and _adds_data(self._records.get(key), copy))
+            and not (
+                self._space.refuses_replica(len(copy))
+                and self._needs_space(self._records.get(key), copy)
+            )
             and table_id_of(key) not in self._dropped
         ):
             self._merger.merge_received(key, copy)

@@ -33,7 +33,7 @@ from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.record_runs import pack_run
 from tests.support.due_rows import queued_keys
-from tests.support.fakes.recording import OneNode, Refusal
+from tests.support.fakes.recording import OneNode, RecordingEnvironment, Refusal
 from tests.support.records import dot, seen_of_dots, value
 
 ALICE = b"alice"
@@ -251,3 +251,14 @@ def test_bulk_transfer_skips_records_of_dropped_tables() -> None:
         == OK
     )
     assert harness.store.get(rows[0][0]) is None
+
+
+def test_replica_refuses_a_record_that_it_could_not_flush_but_accepts_a_smaller_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(RecordingEnvironment, "free_disk_space", lambda _: 4 << 20)
+    harness = OneNode()
+    assert not harness.node.space.is_low
+    large = encode(seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1), bytes(2 << 20))})
+    assert receive_put(harness, as_stored_record(large)) == UNWRITABLE
+    assert receive_put(harness, as_stored_record(OLD)) == OK
