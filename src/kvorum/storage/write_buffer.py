@@ -224,6 +224,7 @@ class WriteBuffer:
         "notes_reads",
         "on_damage",
         "on_freeze",
+        "on_quarantine",
         "position",
         "prefetcher",
         "quarantine_count",
@@ -282,6 +283,8 @@ class WriteBuffer:
         # Damaged keys, in the order of their discovery.
         self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX.value)
         self.quarantine_count = 0
+        # Called with each key that is quarantined. It must not use the store.
+        self.on_quarantine: Callable[[bytes], None] | None = None
         self.damage = ""  # The first damage that was reported, if any.
         self.has_unreadable_records = False  # Whether damage has made a read of records fail.
         # Whether the engine has returned a wrong result that no checksum of a row has revealed.
@@ -750,6 +753,8 @@ class WriteBuffer:
                 del self._quarantine[next(iter(self._quarantine))]
             self._quarantine[key] = None
             self._damaged_keys.append(key)
+            if self.on_quarantine is not None:
+                self.on_quarantine(key)
         return QUARANTINED
 
     def quarantined_since(self, count: int) -> list[bytes]:

@@ -100,9 +100,9 @@ class Scrub(Task):
         self._background = background
         self._catch_up = catch_up
         store = shared.store
-        # The number of damaged records that the store had quarantined at the last call of
-        # ``check_quarantine``.
-        self._quarantines = 0
+        # The keys that the store has quarantined since the last call of ``check_quarantine``.
+        self._damaged_keys = store.buffer.quarantined_since(0)
+        store.buffer.on_quarantine = self._damaged_keys.append
         # The number of the Merkle tree leaf at which the periodic verification of the records
         # continues.
         self._scrub_at = int.from_bytes(store.get(KEY_SCRUB) or b"", "little")
@@ -213,22 +213,16 @@ class Scrub(Task):
         if self.trees.stale_count:
             self._background.wake(self)
 
-    def _mark_damaged_leaves(self) -> None:
-        buffer = self._shared.store.buffer
-        new = buffer.quarantine_count - self._quarantines
-        if new:
-            damaged_keys = buffer.quarantined_since(self._quarantines)
-            self._quarantines += new
-            if len(damaged_keys) < new:
-                self.trees.mark_all_stale()
-                self._records.table_stats.is_estimate = True
-                self._records.due.rebuild_at = b""
-            for key in damaged_keys:
-                if key[:1] == SPACE_RECORDS:
-                    self._records.table_stats.on_damaged(key)
+    def _mark_damaged_leaves(self, recomputing: range = range(0)) -> None:
+        """``recomputing`` are stale leaves in which the scan itself has just found the damage."""
+        for key in self._damaged_keys:
+            if key[:1] == SPACE_RECORDS:
+                self._records.table_stats.on_damaged(key)
+                if leaf_of(key) not in recomputing:
                     self.trees.mark_stale(leaf_of(key))
-                elif key[:1] == SPACE_DUE:
-                    self._records.due.rebuild_at = b""
+            elif key[:1] == SPACE_DUE:
+                self._records.due.rebuild_at = b""
+        self._damaged_keys.clear()
 
     @property
     def _may_verify(self) -> bool:
@@ -266,6 +260,7 @@ class Scrub(Task):
     def work_for(self, allowance: int) -> int:
         shared = self._shared
         trees, scanner, table_stats = self.trees, self._scanner, self._records.table_stats
+        self._mark_damaged_leaves()  # Another reader may have found damage behind the scan.
         if self._doubts:
             if scanner.done:
                 self._begin(self._doubts[0].verified_to, self._doubts[0].end)
@@ -298,12 +293,16 @@ class Scrub(Task):
                 self._settle_doubt([], 0, LEAVES)  # The node runs on files that it cannot verify.
             return 0
         del shared.store.buffer.read_scans[noted:]  # The rows are verified here.
-        if shared.store.buffer.quarantine_count != self._quarantines:
-            # The read found a damaged record. The hash of the Merkle leaf still includes that
-            # record, so the leaf must be recomputed from its first key.
-            self.check_quarantine()
-            scanner.stop()
-            return scanner.cost
+        if self._damaged_keys:
+            end = leaves_between(start, scanner.at)[1]
+            if trees.stale.find(0, first, end) >= 0:
+                # The read found a damaged record, which the hash of its leaf may still include.
+                self.check_quarantine()
+                scanner.stop()
+                return scanner.cost
+            # These leaves are being recomputed, and the read has omitted the damaged records. A
+            # new start would never end if there are more of them than the quarantine remembers.
+            self._mark_damaged_leaves(range(first, end))
         if not self._doubts:
             self._note_scrubbed(start if first else b"", scanner.at)
         wrong = trees.add_scanned(rows, scanner.at)

@@ -245,3 +245,18 @@ def test_scrub_finishes_when_corrupt_records_overflow_the_quarantine(
     scenario.harness.advance(SECOND)
     assert scenario.trees.stale_count == 0
     assert scenario.harness.store.buffer.quarantine_count <= 200
+
+
+def test_scrub_finishes_when_one_step_meets_more_corrupt_records_than_the_quarantine_holds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(QUARANTINE_MAX, "value", 1)
+    scenario = ScrubScenario(200)
+    for key in scenario.keys[:100]:
+        scenario.harness.damage(key)
+        assert scenario.harness.store.get(key) == b""
+    scenario.harness.advance(2 * SECOND)
+    assert scenario.trees.stale_count == 0
+    rows = [(key, scenario.harness.store.get(key) or b"") for key in scenario.keys[100:]]
+    assert scenario.trees.matches(0, LEAVES, rows)
+    assert not scenario.harness.node.background.busy
