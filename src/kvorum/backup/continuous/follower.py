@@ -330,7 +330,13 @@ class LogFollower:
             yield batch
 
     def _on_break(self, member: int) -> None:
-        """Start a member's log afresh at its next position."""
+        """Start a member's log afresh at its position in the newest poll.
+
+        The older polls cannot count the member. Fetching their frames would keep the backlog at
+        the end of the node's retention, where the log breaks again.
+        """
+        for poll in list(self._open)[:-1]:
+            poll.exclude(member, GapCause.LOG_BROKEN)
         del self.cursors[member]
         self._with_catalog.discard(member)
 
