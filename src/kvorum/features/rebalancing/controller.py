@@ -320,6 +320,9 @@ class RebalanceController:
         voters and not just a majority. The second topology is therefore proposed as soon as all
         voters are connected, before one of them can die. It also waits for nodes on enough
         machines, so that its own voters are spread from the start.
+
+        An only voter also waits for a second member to confirm the epoch. It may have a new disk,
+        and would otherwise fork a topology that it had chosen before.
         """
         if self.planner != self._core.me:
             return False
@@ -327,7 +330,11 @@ class RebalanceController:
             return True
         if not self._replace_after_us or not all(voter in self.reports for voter in self.voters):
             return False
-        members = self._core.ring.view.members
+        ring = self._core.ring
+        confirming = [report for report in self.reports.values() if report.epoch == ring.epoch]
+        if len(self.voters) == 1 and len(confirming) < min(2, len(ring.member_ids)):
+            return False
+        members = ring.view.members
         machine_of = failure_domains(members)
         machines = set(machine_of.values())
         if not VOTERS <= len(machines) < len(members):
