@@ -21,6 +21,7 @@ from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import STARTUP_US, Run, run_plan
 from tests.support.api_model.plans import draw_program
+from tests.support.exploration.workloads import SPECIALIZED
 from tests.support.mistake_plans import PLANS
 from tests.support.plans import draw_cuts, draw_home
 
@@ -78,6 +79,12 @@ def test_stored_simulation_plans_are_discovered() -> None:
 def test_simulation_plan_round_trips_through_toml(seed: int) -> None:
     plan = draw_plan(seed)
     assert read_plan(write_plan(plan, ["as drawn"])) == plan
+
+
+@pytest.mark.parametrize("name", SPECIALIZED)
+def test_plan_that_the_exploration_saves_can_be_read_again(name: str) -> None:
+    plan = with_variations(SPECIALIZED[name](1))
+    assert read_plan(write_plan(plan, [])) == plan
 
 
 def test_simulation_plan_read_from_a_file_produces_the_same_trace() -> None:

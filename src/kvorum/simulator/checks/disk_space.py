@@ -1,8 +1,8 @@
 """Checks the promises about small disks, in plans that set ``disk_bytes``.
 
 - No disk runs out of space, because nodes refuse new data first.
-- With automatic repair, no node reports a full disk unless one does so without the repair too. The
-  plan's later writes must fit into the margin that a repair leaves to clients.
+- With automatic repair, no node reports a full disk unless one is nearly full without the repair
+  too. The plan's later writes must fit into the margin that a repair leaves to clients.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,6 +18,10 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_US: Final = SECOND // 4
 FULL: Final = "statuses with a full disk"
+NEARLY_FULL: Final = "statuses with a nearly full disk"
+# A repair stores topologies and the states of Raft logs on every node. Their size does not scale
+# down with the disks.
+REPAIR_OVERHEAD_BYTES: Final = 16 << 10
 PAUSED: Final = "statuses with paused transfers"
 
 
@@ -26,6 +30,8 @@ def watch_disks(world: "World", until: int) -> None:
     for process in world.running:
         status = process.node.status(0)
         world.counts[FULL] += status.uses_reserve
+        meter = process.node.space.meter
+        world.counts[NEARLY_FULL] += meter.room < meter.reserve + REPAIR_OVERHEAD_BYTES
         world.counts[PAUSED] += status.partitions_paused > 0
         world.crowded |= status.uses_reserve
     for machine in world.machines.values():
@@ -45,6 +51,6 @@ def harm_of_repair(
     if not (plan.config.replace_after_s and counts.get(FULL)):
         return []
     config = msgspec.structs.replace(plan.config, replace_after_s=0, forget_after_s=0)
-    if counts_of(replace(plan, config=config)).get(FULL):
+    if counts_of(replace(plan, config=config)).get(NEARLY_FULL):
         return []
     return ["harmful repair: a node refused writes for lack of space, but none does without repair"]

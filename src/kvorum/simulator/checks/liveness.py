@@ -166,8 +166,13 @@ class LivenessChecker:
     def _is_served_since(self, host: int, member: int, time: int) -> bool:
         """Return whether a member was reachable, and all nodes but one have reached each other."""
         machines = self._world.machines
-        lost = [(a, b) for a in machines for b in machines if self._reachable_since[a, b] > time]
-        return self._reachable_since.get((host, member), NEVER) <= time and any(
+
+        def is_lost(a: int, b: int) -> bool:
+            # A restart can fall between two samples.
+            return max(self._reachable_since.get((a, b), NEVER), machines[b].started_at) > time
+
+        lost = [(a, b) for a in machines for b in machines if is_lost(a, b)]
+        return not is_lost(host, member) and any(
             all(other in pair for pair in lost) for other in machines if other != member
         )
 

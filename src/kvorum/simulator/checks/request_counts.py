@@ -57,8 +57,9 @@ class RequestCounts:
     def __init__(self, world: "World") -> None:
         self._world = world
         self._traffic: dict[Process, Traffic] = {}
-        # The requests that await a response, by connection and request number.
-        self._open: dict[SimulatedInboundConnection, dict[int, Series]] = {}
+        # The requests that await a response, by connection and request number. The flag says
+        # whether the node knew the table when the request arrived.
+        self._open: dict[SimulatedInboundConnection, dict[int, tuple[Series, bool]]] = {}
 
     def watch(self, process: "Process") -> None:
         """Track a new process, so that its counters are checked even if no request reaches it."""
@@ -69,7 +70,7 @@ class RequestCounts:
         request = _parse_request(payload)
         if request is not None:
             number, series = request
-            self._open.setdefault(port, {})[number] = series
+            self._open.setdefault(port, {})[number] = series, _knows_table(port.process, series)
             self._traffic[port.process].requests[series] += 1
 
     def on_responses(self, port: "SimulatedInboundConnection", frames: list[bytes]) -> None:
@@ -79,10 +80,12 @@ class RequestCounts:
             return
         for frame in frames:
             number, outcome = _parse_response(frame[LENGTH_BYTES:])
-            series = waiting.pop(number, None)
-            if series is None or _is_table_in_doubt(frame, series):
+            if number not in waiting:
                 continue
-            if outcome == "refused" and port.process.node.registry.live(series[0]) is None:
+            series, knew_table = waiting.pop(number)
+            if _is_table_in_doubt(frame, series):
+                continue
+            if outcome == "refused" and not (knew_table and _knows_table(port.process, series)):
                 continue  # A node that has just started can refuse before it knows the table.
             if outcome:
                 self._traffic[port.process].responses[series, outcome] += 1
@@ -106,6 +109,10 @@ class RequestCounts:
                             f"on {table.name}, but clients sent {traffic.requests[series]} "
                             f"requests and saw {seen}"
                         )
+
+
+def _knows_table(process: "Process", series: Series) -> bool:
+    return process.node.registry.live(series[0]) is not None
 
 
 def _is_table_in_doubt(frame: bytes, series: Series) -> bool:

@@ -19,6 +19,8 @@ SECOND: Final = 1_000_000
 # Host number of the first client. A member's host number is its member id.
 FIRST_CLIENT: Final = 1001
 LISTING_KINDS: Final = ("list", "keys")  # The operations that list records, and only keys.
+# The operations that only the plans of specialized workloads have.
+SPECIALIZED_KINDS: Final = ("range", "after", "replace")
 # The cluster secret, from which the keys of its users are derived.
 SECRET: Final = b"of the simulated cluster"
 

@@ -22,6 +22,7 @@ from kvorum.simulator.plans.generate import KINDS
 from kvorum.simulator.plans.generate_durations import rules_broken_by
 from kvorum.simulator.plans.plan import (
     LISTING_KINDS,
+    SPECIALIZED_KINDS,
     Distance,
     Plan,
     PlannedFault,
@@ -177,7 +178,7 @@ def _check(plan: Plan) -> None:
         raise PlanInvalid("servers cannot be combined with regions")
     if not set(plan.followed) <= set(names):
         raise PlanInvalid("followed must name tables of the plan")
-    kinds = (*KINDS, *LISTING_KINDS, DROP)
+    kinds = (*KINDS, *LISTING_KINDS, *SPECIALIZED_KINDS, DROP)
     if plan.backup_service_starts:
         kinds, names = generate_continuous.KINDS, list(TABLES)
     if plan.dynamodb:

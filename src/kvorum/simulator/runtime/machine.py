@@ -288,7 +288,9 @@ class Machine:
             return
         self.repair.attach(process)
         if self.repair.report.is_in_place and isinstance(self.engine, SimulatedEngine):
-            self.engine.forget_hidden_rows()
+            for key in self.engine.forget_hidden_rows():
+                if key.startswith(SPACE_RECORDS) and not process.stored(key):
+                    world.observer.on_destroyed(self, key)
         process.begin()
 
     @property
