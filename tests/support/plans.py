@@ -230,7 +230,9 @@ def draw_slow_links(seed: int) -> Plan:
     # Clients that gave up after a second would also fill the links with abandoned responses.
     config = msgspec.structs.replace(plan.config, request_timeout_ms=3_000)
     plan = replace(plan, config=config, client_timeout=max(plan.client_timeout, 2 * SECOND))
-    return replace(plan, bandwidth=2_000_000, value_bytes=25_000, work=plan.work[::4])
+    # The siblings of all blind puts pile up in few keys, whose records would exceed the links.
+    value_bytes = 25_000 * min(plan.keys, 4) // 4
+    return replace(plan, bandwidth=2_000_000, value_bytes=value_bytes, work=plan.work[::4])
 
 
 def draw_frozen_node(seed: int, lww: bool = False) -> Plan:
