@@ -43,7 +43,7 @@ from kvorum.storage.wal_replay import (
     segment_name,
     segment_number,
 )
-from kvorum.storage.wal_retention import NO_SEGMENT, WalRetention, retained_name
+from kvorum.storage.wal_retention import NO_SEGMENT, RETAINED_PREFIX, WalRetention, retained_name
 
 _pack_frame: Final = frame_header.pack
 _pack_fields: Final = frame_fields.pack
@@ -348,8 +348,10 @@ class WriteAheadLog:
     def trim_retained(self) -> None:
         """Schedule the removal of the retained segments that are not needed or do not fit."""
         # The space of segments that are about to be removed is not free yet. Counting it as used
-        # would discard more segments than necessary.
-        if not self._obsolete or self._removal_failed:
+        # would discard more segments than necessary. Flushed segments are no reason to wait: they
+        # are retained next, and under heavy load there is always one.
+        is_removing = any(name.startswith(RETAINED_PREFIX) for name in self._obsolete)
+        if not is_removing or self._removal_failed:
             self._obsolete += self.retention.take_surplus()
 
     def has_all(self, first: int) -> bool:

@@ -16,6 +16,7 @@ from kvorum.storage.wal_replay import (
     replay,
     segment_name,
 )
+from kvorum.storage.wal_retention import Reader, retained_name
 from tests.support.mentions import assert_mentions
 
 DATA_ID = b"datadata"
@@ -271,3 +272,20 @@ def test_missing_header_of_a_synced_wal_segment_is_reported_as_corruption() -> N
     files.write(segment_name(0), b"")
     with pytest.raises(WalCorrupt, match="entries 1 to 2 are missing"):
         open_log(files)
+
+
+def test_retained_segment_is_discarded_on_a_full_disk_although_flushes_keep_finishing() -> None:
+    files = Disk(free_bytes=1 << 20)
+    log, _ = open_log(files)
+    first = log.number
+    log.retention.readers.by_id["backup"] = Reader(first, 1)
+    for _ in range(2):
+        assert log.rotate()
+        sync(log)
+    log.retire_before(first + 1)
+    ticket = log.begin_sync()
+    ticket.run()
+    log.retire_before(first + 2)  # Another flush finishes during the sync.
+    log.finish_sync(ticket, None)
+    sync(log)
+    assert retained_name(first) not in files.names()
