@@ -321,7 +321,7 @@ class RebalanceController:
         voters are connected, before one of them can die. It also waits for nodes on enough
         machines, so that its own voters are spread from the start.
 
-        An only voter also waits for a second member to confirm the epoch. It may have a new disk,
+        An only voter also waits for a second machine to confirm the epoch. It may have a new disk,
         and would otherwise fork a topology that it had chosen before.
         """
         if self.planner != self._core.me:
@@ -331,8 +331,9 @@ class RebalanceController:
         if not self._replace_after_us or not all(voter in self.reports for voter in self.voters):
             return False
         ring = self._core.ring
-        confirming = [report for report in self.reports.values() if report.epoch == ring.epoch]
-        if len(self.voters) == 1 and len(confirming) < min(2, len(ring.member_ids)):
+        confirming = [one for one, report in self.reports.items() if report.epoch == ring.epoch]
+        needed = min(2, ring.machines.count(ring.member_ids))
+        if len(self.voters) == 1 and ring.machines.count(confirming) < needed:
             return False
         members = ring.view.members
         machine_of = failure_domains(members)
