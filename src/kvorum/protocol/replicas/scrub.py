@@ -293,16 +293,8 @@ class Scrub(Task):
                 self._settle_doubt([], 0, LEAVES)  # The node runs on files that it cannot verify.
             return 0
         del shared.store.buffer.read_scans[noted:]  # The rows are verified here.
-        if self._damaged_keys:
-            end = leaves_between(start, scanner.at)[1]
-            if trees.stale.find(0, first, end) >= 0:
-                # The read found a damaged record, which the hash of its leaf may still include.
-                self.check_quarantine()
-                scanner.stop()
-                return scanner.cost
-            # These leaves are being recomputed, and the read has omitted the damaged records. A
-            # new start would never end if there are more of them than the quarantine remembers.
-            self._mark_damaged_leaves(range(first, end))
+        if self._damaged_keys and not self._continue_despite_damage(start):
+            return scanner.cost
         if not self._doubts:
             self._note_scrubbed(start if first else b"", scanner.at)
         wrong = trees.add_scanned(rows, scanner.at)
@@ -326,6 +318,20 @@ class Scrub(Task):
         if self._doubts:
             self._settle_doubt(rows, first, reached)
         return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
+
+    def _continue_despite_damage(self, start: bytes) -> bool:
+        """Handle the damage that the read from ``start`` has found. Return False if the scan ends.
+
+        A leaf that is being recomputed needs no new start, because the read has omitted its damaged
+        records. New starts would never end if there are more of those than the quarantine holds.
+        """
+        first, end = leaves_between(start, self._scanner.at)
+        if self.trees.stale.find(0, first, end) < 0:
+            self._mark_damaged_leaves(range(first, end))
+            return True
+        self.check_quarantine()  # The hash of a valid leaf may still include the damaged record.
+        self._scanner.stop()
+        return False
 
     def _read_other_rows(self, allowance: int) -> int:
         """Read rows that are not records. The write buffer reports any damage that it meets."""
