@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.durations import REFILL_SURVEY_INTERVAL
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER, Repair, RepairState
 from kvorum.protocol.health.survey import Survey
+from kvorum.protocol.health.verdict import Reason
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.disk import Disk
@@ -27,6 +28,8 @@ ENGINE: Final = "engine"
 # Within the fault model, a node may seem to need an operator for this many rounds of its survey.
 # The incomplete owners of a new cluster can still catch up without it.
 BLOCKED_ROUNDS_MAX: Final = 20
+# By this time, the regions of a new cluster have normally compared their replicas.
+FIRST_CATCH_UP_US: Final = 5_000_000
 
 
 class SimulatedFiles:
@@ -221,7 +224,17 @@ class SimulatedRepair:
         """Account for a disk that an operator replaces, because the node cannot refill itself."""
         machine, world = self._machine, self._machine.world
         machine.note("gets a new disk")
-        if not world.exemptions.use(Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside)):
+        survey = self.current.survey
+        # The other owners in a new region cannot finish their first catch-up without this node.
+        is_last_in_new_region = (
+            bool(world.plan.regions)
+            and machine.stopped_at < FIRST_CATCH_UP_US
+            and survey is not None
+            and survey.reason is Reason.LAST_REPLICA
+        )
+        if not world.exemptions.use(
+            Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside or is_last_in_new_region)
+        ):
             world.fail(f"no refill: {machine.name} needs an operator: {self.current.report.reason}")
         machine.wipe()
         machine.start()
