@@ -219,8 +219,8 @@ class WritabilityChecker:
         present = [replica for replica in listed if self._comes_back(replica, gone)]
         # An empty replica must learn of past tombstone removals from another replica or region.
         lacks_region = bool(world.lost_regions.machines) or any(
-            not any(self._comes_back(owner, gone) for owner in remote_ring.owners(partition))
-            for remote_ring in world.remote_rings
+            not any(self._comes_back(owner, gone) for owner in entries[partition].owners)
+            for entries in ring.remote_entries
         )
         return Exemption.EMPTY_REPLICAS.when(
             all(self._is_new(replica, partition) for replica in present)

@@ -66,10 +66,14 @@ class FeedConsumer:
         world = self._world
         self._client = client
         self._empty_responses = 0
-        limit = world.schedule.now + COMPLETION_TIMEOUT_US
-        world.schedule.run_until(
-            limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
-        )
+        # With small pages from another region, the feed is slow without being stuck.
+        count_before = -1
+        while count_before < (count := sum(len(dict(rows)) for rows in self._received.values())):
+            count_before = count
+            limit = world.schedule.now + COMPLETION_TIMEOUT_US
+            world.schedule.run_until(
+                limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
+            )
         if self._fatal_error is not None:
             world.fail_unless(world.data_loss.of_feed(), self._table, f"feed: {self._fatal_error}")
             return
