@@ -302,7 +302,14 @@ class Run:
         if any(one.stored(SPACE_ASIDE + row_key) for one in self.world.running):
             return True
         faults = self.faults
-        watched = [files for one, files in faults.files.items() if one in faults.without_source]
+        # An unreadable Raft log is discarded, with the entries that were not applied yet.
+        has_lost_log = bool(
+            faults.unreadable_logs[self.world.ring.partition_of_engine_key(row_key)]
+        )
+        members = faults.lost_logs if has_lost_log else set()
+        watched = [
+            files for one, files in faults.files.items() if one in faults.without_source | members
+        ]
         return any(files.keeps(row_key) and files.are_reported() for files in watched)
 
     def _available_in_status(self):
