@@ -165,6 +165,10 @@ class Exemption(Enum):
     OVERLOAD = Limit(
         "operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`"
     )
+    # A DynamoDB call on a node that takes a jump of its clock for a stall.
+    CLOCK_JUMP = Limit(
+        "reference/dynamodb.md#outages", "The node then fails all writes for two seconds"
+    )
     # A slow put that was sent around the time of a failure.
     WAITING_PUT = Limit(
         "reference/python.md#errors-and-retries",

@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
-from kvorum.durations import REAP_REPORT_WAIT
+from kvorum.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT
 from kvorum.errors import QuorumNotMet
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -86,6 +86,9 @@ class LivenessChecker:
         # to confirm that its replicas are not stale. The member is allowed to delay requests during
         # that wait.
         self._waited_at: dict[int, int] = {}
+        # For each member: the error of its clock, and when the clock last jumped far ahead.
+        self._clock_errors: dict[int, int] = {}
+        self._jumped_at: dict[int, int] = {}
         self._reported: dict[WorkloadOperation, None] = {}
         # For each pending put: when it was last seen behind an earlier write of its key.
         self._queued_at: dict[WorkloadOperation, int] = {}
@@ -123,6 +126,10 @@ class LivenessChecker:
                 elif since == NEVER:
                     self._reachable_since[host, member] = now + now - half_cut
         for member, machine in members.items():
+            jump_us = machine.clock_error - self._clock_errors.get(member, 0)
+            if jump_us > world.plan.config.retry_window_ms * 1000:
+                self._jumped_at[member] = now
+            self._clock_errors[member] = machine.clock_error
             if machine.process is None:
                 self._down_at[member] = now
             elif (
@@ -181,9 +188,12 @@ class LivenessChecker:
         took = self._world.schedule.now - began
         is_late = took > self._world.plan.stretched(DYNAMODB_LIMIT_US)
         if (is_late or not ok) and self._is_served_since(host, member, began - FAILURE_NOTICED_US):
-            self._world.fail(
+            refuses_until = self._jumped_at.get(member, -NEVER) + FREEZE_BACKLOG.us + SECOND
+            self._world.fail_unless(
+                Exemption.CLOCK_JUMP.when(not is_late and began < refuses_until),
+                "",
                 f"not prompt: {name} has {'ended' if ok else 'failed'} on member {member} after "
-                f"{took // 1000} ms although a majority is reachable"
+                f"{took // 1000} ms although a majority is reachable",
             )
 
     def _went_to_recently_seen_node(self, client: "SimulatedClient", put: Put) -> bool:
