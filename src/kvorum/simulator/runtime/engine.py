@@ -67,18 +67,16 @@ class SimulatedEngine(DurableMemoryEngine):
         places += [place for place in self.records if self._is_unreadable(place, place + b"\0")]
         return self._is_unreadable(lo, hi) or any(lo <= key_of_place(one) < hi for one in places)
 
-    def forget_hidden_rows(self) -> list[bytes]:
+    def forget_hidden_rows(self) -> None:
         """Make the loss of the hidden rows final, because the node has had its chance to see it.
 
         A flush drops only the rows that a scan finds, so such a row would otherwise stay in
-        ``records``, where the checkers would take it for a row that the node still has. Return the
-        engine keys of the rows.
+        ``records``, where the checkers would take it for a row that the node still has.
         """
         keys = [key for key, row in self.wrong_rows.items() if row is None]
         for key in keys:
             self._formerly_wrong[key] = self.wrong_rows.pop(key)
         super().commit([], keys, [])
-        return [key_of_place(key) for key in keys]
 
     @override
     def get(self, key: bytes) -> bytes | None:

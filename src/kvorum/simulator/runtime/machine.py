@@ -288,7 +288,10 @@ class Machine:
             return
         self.repair.attach(process)
         if self.repair.report.is_in_place and isinstance(self.engine, SimulatedEngine):
-            for key in self.engine.forget_hidden_rows():
+            struck = list(map(key_of_place, self.engine.wrong_rows))
+            self.engine.forget_hidden_rows()
+            for key in struck:
+                # The node has discarded the wrong row, and its log had no newer one.
                 if key.startswith(SPACE_RECORDS) and not process.stored(key):
                     world.observer.on_destroyed(self, key)
         process.begin()
