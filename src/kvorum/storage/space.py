@@ -83,7 +83,7 @@ class SpaceMeter:
         self.capacity = 0
         self.stored = 0  # The size of the engine and the write-ahead log.
         self.room = 0
-        self.record_bytes_max = 1 << 60  # The largest record that could be flushed within the room.
+        self.record_bytes_max = 1 << 60  # The largest record that could be flushed with the buffer.
         self.reserve = 0  # It stays 0 for as long as nothing could be measured.
         self.compaction_reserve = 0  # Space for the engine's compactions, which is not room.
         self.has_shrunk_buffer = False
@@ -179,8 +179,9 @@ class SpaceMeter:
             needed -= min(max(engine.used_bytes - self._used_before_flush, 0), frozen.bytes)
         self.room = outside + inside - self._fragmented - needed
         # A large record needs whole pages, so the gaps in the engine's pages do not count.
-        contiguous = outside + engine.reusable_bytes - needed
-        self.record_bytes_max = contiguous // FLUSH_SPACE_FACTOR
+        contiguous = outside + engine.reusable_bytes - self.compaction_reserve
+        unflushed = needed - self.compaction_reserve
+        self.record_bytes_max = contiguous // FLUSH_SPACE_FACTOR - unflushed
         if outside < reserve // 8:
             return SpaceLevel.CRITICAL  # The log cannot use the space inside the engine.
         for level, threshold in (

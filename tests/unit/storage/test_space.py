@@ -69,6 +69,15 @@ def test_configured_reserve_replaces_the_space_for_compactions():
     assert volume.level(7000, 3000, compaction=7000) == "AMPLE"
 
 
+def test_largest_record_leaves_room_to_flush_the_buffered_ones():
+    volume = Volume()
+    volume.level(9970, 30)
+    assert volume.meter.record_bytes_max == pytest.approx(10 * MB, rel=0.1)
+    volume.buffer.put(KEY_PEAK, bytes(6 * MB))
+    volume.meter.measure(None)
+    assert volume.meter.record_bytes_max == pytest.approx(4 * MB, rel=0.3)
+
+
 def test_level_does_not_flap_at_its_threshold():
     volume = Volume()
     levels = [volume.level(10_000 - free, free) for free in (315, 310, 315, 340)]
