@@ -25,6 +25,7 @@ LOG_INDEX_MAX: Final = (1 << 63) - 1  # An index that no log ever reaches.
 
 # A range of a Raft log: the partition, the first index, and the end index (exclusive).
 Span = tuple[int, int, int]
+Response = bytes | Failure | None
 
 
 class LogEntryReader:
@@ -58,23 +59,20 @@ class LogEntryReader:
         The leader may no longer have those entries. Raises ``Failure`` if a replica that may have
         older entries does not respond.
         """
-        primary = self._call.node.feature(AtomicTables).groups.primary_region
-        owners = [range(1, 1 + len(primary.owners(partition))) for partition, _, _ in spans]
-        requests = [
-            log_request(self._table, *span, owner)
-            for span, positions in zip(spans, owners, strict=True)
-            for owner in positions
+        responses = yield from self._ask_owners(spans, are_prompt=True)
+        # An owner that is silent could delay the call, so it is asked only if it is needed.
+        lacking = [
+            position
+            for position, (_, first_index, _) in enumerate(spans)
+            if (read := _oldest(responses[position], first_index)) is None
+            or (start_of(read) > first_index and not self._has_expired(read))
         ]
-        answers = iter((yield from self._call.try_send_all(requests)))
+        others = yield from self._ask_owners([spans[one] for one in lacking], are_prompt=False)
+        for position, results in zip(lacking, others, strict=True):
+            responses[position] += results
         best = []
-        for (_, first_index, _), positions in zip(spans, owners, strict=True):
-            results = [next(answers) for _ in positions]
-            reads = [decode_scan_result(result) for result in results if isinstance(result, bytes)]
-            # Ignore replicas whose Raft logs have not reached the requested index yet. If the
-            # reader continued from the end of such a log, it would move backward and deliver
-            # changes twice.
-            reads = [read for read in reads if end_of(read) > first_index]
-            read = min(reads, key=start_of, default=None)
+        for (_, first_index, _), results in zip(spans, responses, strict=True):
+            read = _oldest(results, first_index)
             if read is None or (start_of(read) > first_index and not self._has_expired(read)):
                 for result in results:
                     if isinstance(result, Failure):
@@ -88,9 +86,34 @@ class LogEntryReader:
             best.append(read)
         return best
 
+    def _ask_owners(self, spans: Sequence[Span], are_prompt: bool) -> Steps[list[list[Response]]]:
+        """Read each log range from the owners that should respond promptly, or from the rest."""
+        groups, env = self._call.node.feature(AtomicTables).groups, self._call.env
+        requests = [
+            [
+                log_request(self._table, *span, position)
+                for position, owner in enumerate(groups.primary_region.owners(span[0]), 1)
+                if (owner == groups.me or env.prefers(owner)) == are_prompt
+            ]
+            for span in spans
+        ]
+        together = [request for of_span in requests for request in of_span]
+        results = iter((yield from self._call.try_send_all(together)) if together else ())
+        return [[next(results) for _ in of_span] for of_span in requests]
+
     def _has_expired(self, read: LeaderScanResult) -> bool:
         """Return whether the changes that a read lacks are too old for any replica to keep."""
         return 0 < read.gap_time < self._call.node.clocks.wall - RETENTION_US.value
+
+
+def _oldest(results: list[Response], first_index: int) -> LeaderScanResult | None:
+    """Return the read that begins with the oldest entries.
+
+    Replicas whose Raft logs have not reached ``first_index`` are ignored. If the reader continued
+    from the end of such a log, it would move backward and deliver changes twice.
+    """
+    reads = [decode_scan_result(result) for result in results if isinstance(result, bytes)]
+    return min([read for read in reads if end_of(read) > first_index], key=start_of, default=None)
 
 
 def start_of(read: LeaderScanResult) -> int:

@@ -9,8 +9,15 @@ import msgspec
 import pytest
 
 from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.runtime import Steps
-from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOGS_AT_ONCE, LogEntryReader, Span
+from kvorum.dynamodb.store.log_reader import (
+    FEW_LOGS,
+    LOGS_AT_ONCE,
+    LogEntryReader,
+    Span,
+    log_request,
+)
 from kvorum.dynamodb.streams.records import parse_sequence_number
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.entry import log_key
@@ -136,16 +143,21 @@ def test_continuous_writes_to_another_table_do_not_stall_stream_reads(
     assert len(node.answer_to(reader).json()["Records"]) == 1
 
 
-def reader_of(responses: list[bytes]) -> LogEntryReader:
-    """Return a log reader that receives these canned responses from leaders and owners."""
+def reader_of(responses: list[Any], silent: tuple[int, ...] = ()) -> LogEntryReader:
+    """Return a log reader that receives these canned responses from owners. The first one leads."""
 
     def answered(requests: list[Any]) -> Steps[list[Any]]:
-        return responses[: len(requests)]
+        assert requests
+        if requests == [None]:
+            return responses[:1]
+        frames = [log_request(b"", 0, 10, 20, position)(0) for position in (1, 2, 3)]
+        return [responses[frames.index(request(0))] for request in requests]
         yield
 
-    groups = SimpleNamespace(primary_region=SimpleNamespace(owners=lambda _: (0, 1, 2)))
+    groups = SimpleNamespace(me=0, primary_region=SimpleNamespace(owners=lambda _: (0, 1, 2)))
+    env = SimpleNamespace(prefers=lambda owner: owner not in silent)
     node = SimpleNamespace(feature=lambda _: SimpleNamespace(groups=groups))
-    call = SimpleNamespace(node=node, env=None, scan_request=lambda *_: None, try_send_all=answered)
+    call = SimpleNamespace(node=node, env=env, scan_request=lambda *_: None, try_send_all=answered)
     call.charge = lambda _: None
     return LogEntryReader(cast(ApiCall, call), b"")
 
@@ -177,6 +189,20 @@ def test_stream_reads_another_replica_when_the_leader_lacks_log_entries() -> Non
     for owners, first in (([lagging, complete], 10), ([lagging, lagging], 15)):
         (read,) = read_by(reader_of([leader, *owners]), (0, 10, 20))
         assert read.start == log_key(0, first)  # Earlier entries have been trimmed on every node.
+
+
+def test_stream_does_not_ask_a_silent_replica_if_another_one_has_the_entries() -> None:
+    (read,) = read_by(reader_of([encoded(15, 20), encoded(10, 20)], silent=(2,)), (0, 10, 20))
+    assert read.start == log_key(0, 10)
+
+
+def test_stream_asks_a_silent_replica_if_no_other_one_has_the_entries() -> None:
+    lacking = [encoded(15, 20), encoded(12, 20)]
+    (read,) = read_by(reader_of([*lacking, encoded(10, 20)], silent=(2,)), (0, 10, 20))
+    assert read.start == log_key(0, 10)
+    failure = Failure("InternalServerError", "no response")
+    with pytest.raises(Failure):
+        next(reader_of([*lacking, failure], silent=(2,)).read([(0, 10, 20)]))
 
 
 def test_consumer_misses_no_records_when_clock_jumps(
