@@ -257,6 +257,7 @@ class Restore:
         # An earlier attempt may have created the table on a node that is unreachable now. With two
         # tables of one name, the restore could fill one and give the final name to the other.
         request.query.id_from_name = True
+        request.query.began_at = self._wall
         return describe_tables(self._client.runtime.run(request))[0]
 
     def _set_extra_options(self, table: TableDescription, saved: BackupTable) -> None:

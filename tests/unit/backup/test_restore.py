@@ -53,6 +53,16 @@ def test_late_request_does_not_create_the_temporary_table_again(backup):
         assert Restore(client, backup).run_table("default", "copy").records == 1
 
 
+def test_late_request_does_not_mark_a_finished_restore_as_unfinished(backup):
+    with Cluster() as cluster:
+        client = cluster.client()
+        first_attempt = Restore(client, backup)
+        Restore(client, backup).run()
+        with pytest.raises(BadRequest, match="dropped"):
+            first_attempt._create_table(first_attempt._temporary_name(""), {})
+        assert [table.name for table in client.tables()] == ["default"]
+
+
 def test_attempts_on_both_sides_of_a_network_partition_leave_one_table(backup):
     with Cluster() as cluster:
         cluster.partition("a")

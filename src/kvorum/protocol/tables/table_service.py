@@ -49,6 +49,7 @@ from kvorum.model.tables import (
     DEFAULT_TABLE_ID,
     NO_TABLE,
     TableSettings,
+    changed_at,
     creation_version,
     difference,
     encode_settings,
@@ -491,7 +492,7 @@ class Tables:
         except ValueError as error:
             raise BadRequest(str(error)) from None
         if create.id_from_name:
-            self._refuse_if_restored(create.name)
+            self._refuse_if_restored(create.name, create.began_at)
         if settings.resolution == Resolution.ATOMIC:
             return self._as_atomic(settings, create)
         table_id = (
@@ -607,7 +608,7 @@ class Tables:
         _check_fixed(atomic, settings, create.options)
         return atomic
 
-    def _refuse_if_restored(self, name: str) -> None:
+    def _refuse_if_restored(self, name: str, began_at: int) -> None:
         """Keep a late or repeated request from creating a restore's temporary table again."""
         for table in map(self._registry.by_id, self._derived_ids(name)):
             if table is None:
@@ -616,6 +617,11 @@ class Tables:
                 raise BadRequest(
                     f"an earlier attempt has already restored the table {table.name!r}; if other "
                     "tables remain to be restored, run the same command again"
+                )
+            if table.dropped and 0 < began_at < changed_at(table) <= self._shared.env.wall:
+                raise BadRequest(
+                    f"the table {name!r} was dropped after this restore began; if the restore has "
+                    "not finished, run the same command again"
                 )
 
     def _derived_ids(self, name: str) -> Iterator[bytes]:

@@ -137,6 +137,9 @@ class TableCreate(TableSpec, tag=26):
     more: dict[str, OptionValue] = {}
     # Derive the table's id from its name alone, and refuse if that table has been renamed.
     id_from_name: bool = False
+    # With ``id_from_name``: refuse if the table was dropped after this time, at which the restore
+    # began. It is in microseconds since 1970, or 0.
+    began_at: int = 0
 
 
 class TableSet(TableSpec, tag=27):
