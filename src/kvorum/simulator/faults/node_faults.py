@@ -14,7 +14,6 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
 from kvorum.simulator.faults.damage_faults import DAMAGE_FAULTS
 from kvorum.simulator.faults.layout_changes import convert_layout
@@ -161,10 +160,6 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
     machine = world.pick(fault.node)
     machine.kill()
     machine.wipe()
-    # Every node has lost the topology that declared a region lost. An operator would start the
-    # wiped node with a saved copy of that topology, so do the same.
-    if world.exemptions.use(Exemption.LOST_METADATA.when(world.has_lost_removals)):
-        machine.topology = world.ring.topology
     world.until_healed(fault.duration, machine.start)
     return machine.name
 

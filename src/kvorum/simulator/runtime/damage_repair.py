@@ -28,8 +28,6 @@ ENGINE: Final = "engine"
 # Within the fault model, a node may seem to need an operator for this many rounds of its survey.
 # The incomplete owners of a new cluster can still catch up without it.
 BLOCKED_ROUNDS_MAX: Final = 20
-# By this time, the regions of a new cluster have normally compared their replicas.
-FIRST_CATCH_UP_US: Final = 5_000_000
 
 
 class SimulatedFiles:
@@ -228,7 +226,7 @@ class SimulatedRepair:
         # The other owners in a new region cannot finish their first catch-up without this node.
         is_last_in_new_region = (
             bool(world.plan.regions)
-            and machine.stopped_at < FIRST_CATCH_UP_US
+            and not all(one.has_caught_up for one in world.machines.values())
             and survey is not None
             and survey.reason is Reason.LAST_REPLICA
         )

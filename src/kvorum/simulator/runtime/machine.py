@@ -116,6 +116,8 @@ class Machine:
         self.stopped_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1
         self.started_at = -1
+        self.restarted_at: list[int] = []  # The times of all starts but the first.
+        self.has_caught_up = False  # Whether the node has ever finished catching up.
         self.has_damaged_files = False  # Whether a fault has damaged the current disk.
         self.repair = SimulatedRepair(self)
         # Whether the current disk was rolled back, or has ever had a damaged write-ahead log.
@@ -128,10 +130,6 @@ class Machine:
     def put_in_force(self, topology: Topology) -> None:
         """Record that the node has applied a topology."""
         self._applied_topologies.append((self.world.schedule.now, topology))
-
-    @property
-    def returns_old_rows(self) -> bool:
-        return isinstance(self.engine, SimulatedEngine) and any(self.engine.wrong_rows.values())
 
     def has_damaged(self, lo: bytes, hi: bytes) -> bool:
         return isinstance(self.engine, SimulatedEngine) and self.engine.has_damaged(lo, hi)
@@ -280,6 +278,8 @@ class Machine:
             f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
         )
         self.started_at = world.schedule.now
+        if self.stopped_at >= 0:
+            self.restarted_at.append(world.schedule.now)
         world.observer.on_start(self)
         try:
             self.process = process = Process(self, store, plan.config)
@@ -383,6 +383,11 @@ class Machine:
         self.disk = Disk(capacity=self.disk.capacity)
         self.repair.reset()
         self.lose_data()
+        # If every node has lost the topology that declared a region lost, an operator starts the
+        # node with a saved copy of that topology.
+        world = self.world
+        if world.exemptions.use(Exemption.LOST_METADATA.when(world.has_lost_removals)):
+            self.topology = world.ring.topology
 
     def lose_data(self) -> None:
         """Give the machine an empty engine, and tell the checkers that all its data is gone."""

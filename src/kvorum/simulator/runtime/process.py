@@ -22,6 +22,7 @@ from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
@@ -105,8 +106,11 @@ class SimulatedEnvironment(Environment):
         self._process.machine.note(f"{event} {detail}" if detail else event)
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
-        # An old row of a damaged engine has no due row either, and the scrub finds that first.
-        lacks_rows = event == "due_rows_restored" and not machine.returns_old_rows
+        machine.has_caught_up |= event == "caught_up" and not detail["still_behind"]
+        # A record that a damaged engine has hidden or brought back can lack its due row.
+        lacks_rows = event == "due_rows_restored" and not machine.has_damaged(
+            SPACE_RECORDS, SPACE_HINTS
+        )
         if lacks_rows and not machine.world.exemptions.use(
             Exemption.UNCORRECTABLE_CLOCKS.when(machine.was_clock_set_back)
         ):
