@@ -706,8 +706,6 @@ class History(OutcomeObserver):
     @override
     def on_start(self, machine: "Machine") -> None:
         """Mark all copies on a machine as durable, because startup replays and syncs the log."""
-        if machine.stopped_at >= 0:
-            self.order.on_restart()
         for copy in machine.copies:
             copy.durable = True
             copy.position = -1

@@ -140,7 +140,12 @@ class RestorePointChecker:
                 continue
             self._world.count("writes checked in restore points")
             for number in sorted(found & write.removes):
-                if not (self._excuse(write, ended) or self._excuse(self.writes[number], ended)):
+                removed = self.writes[number]
+                if not (
+                    self._excuse(write, ended)
+                    or self._excuse(removed, ended)
+                    or self._is_reordered(key, removed, write)
+                ):
                     yield f"restore revives: {key} has the value {number} despite {write}"
             if write.number in found or _may_be_absent(write, begun, found):
                 continue
@@ -151,6 +156,13 @@ class RestorePointChecker:
                 self._world.exemptions.use(clock_order, key.label) or self._excuse(write, ended)
             ):
                 yield f"restore lacks: {write} is not among {sorted(found)}"
+
+    def _is_reordered(self, key: Key, earlier: NumberedWrite, later: NumberedWrite) -> bool:
+        """Return whether a duplicate of a resent write may have won by its timestamp."""
+        order = self._world.history.order
+        return key.table == "lww" and self._world.exemptions.use(
+            order.of_clocks(earlier.acked_at, later.began_at), key.label
+        )
 
     def _excuse(self, write: NumberedWrite, ended: int) -> bool:
         labels = [key.label for key in write.keys]

@@ -37,16 +37,12 @@ class WriteOrderChecker:
         self._world = world
         self._writes: defaultdict[str, list[Write]] = defaultdict(list)  # By the key's name.
         self._results: dict[Write, Stored[Any]] = {}
-        self._restarts: list[int] = []
 
     def on_call(self, write: Write) -> None:
         self._writes[write.name].append(write)
 
     def on_acknowledged(self, write: Write, stored: Stored[Any]) -> None:
         self._results[write] = stored
-
-    def on_restart(self) -> None:
-        self._restarts.append(self._world.schedule.now)
 
     def check_get(self, name: str, found: Found[Any]) -> None:
         writes = self._writes[name]
@@ -68,17 +64,21 @@ class WriteOrderChecker:
                         f"not replaced: {later.text} has left {earlier.text}",
                     )
 
+    def of_clocks(self, acked_at: int, sent_at: int) -> Exemption | None:
+        """Return whether a write may have a higher timestamp than one that was sent later."""
+        spread = self._world.expiry.clock_spread_us
+        since = sent_at - spread - RESTART_LEAD_US
+        restarts = [at for one in self._world.all_machines.values() for at in one.restarted_at]
+        return Exemption.CLOCK_ORDER.when(
+            sent_at - acked_at < spread or any(since <= at <= acked_at for at in restarts)
+        )
+
     def _check_timestamps(self, earlier: Write, clock: int, later: Write) -> None:
         """Check a get that returned ``earlier``. It may be stale, but ``later`` must win."""
         if clock <= context_clock(self._results[later].context):
             return
-        spread = self._world.expiry.clock_spread_us
-        since = later.sent_at - spread - RESTART_LEAD_US
-        are_close = later.sent_at - earlier.acked_at < spread or any(
-            since <= at <= earlier.acked_at for at in self._restarts
-        )
         self._world.fail_unless(
-            Exemption.CLOCK_ORDER.when(are_close),
+            self.of_clocks(earlier.acked_at, later.sent_at),
             later.name,
             f"reordered: {earlier.text} hides the later {later.text}",
         )

@@ -321,7 +321,11 @@ class AtomicWorkload:
         for name, key in sorted(self._keys.items()):
             machines = [world.all_machines[owner] for owner in world.ring.owners_of_engine_key(key)]
             records = [machine.stored(key) for machine in machines]
-            if len(set(records)) > 1:
+            # An owner with a new disk cannot fetch a record that is corrupt on all the others.
+            if len(set(records)) > 1 and (
+                any(records)
+                or not world.exemptions.use(world.data_loss.of_unreadable_atomic_key(key), name)
+            ):
                 problems.append(f"{name} of the atomic table differs between its owners")
         return problems
 
