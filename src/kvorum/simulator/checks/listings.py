@@ -3,7 +3,7 @@
 - Keys come in ring order, so none comes twice.
 - Each value is checked like the result of a get that began when the listing began.
 - A listing that ends without a warning has every acknowledged write whose quorum overlaps its own,
-  unless the write was deleted. Even with a warning, it has the keys that all owners store.
+  unless the write was deleted. Even with a warning, it has the keys that all regions' owners store.
 - A listing of an atomic table shows each key in a state that is at least as new as the last write
   that was acknowledged before the listing began, whichever region serves it.
 """
@@ -81,11 +81,15 @@ class ListingChecker:
     def _check_omitted_key(self, history: KeyHistory, ring: Ring, has_moved: bool) -> None:
         world, name = self._world, history.versions[0].write.name
         deleted = history.possibly_deleted(world.expiry.latest_clock())
-        owners = ring.owners_of_engine_key(history.key)
-        is_everywhere = all(any(history.held_before(self._started_at, (one,))) for one in owners)
-        if is_everywhere and not deleted:
+
+        def is_on(owners: tuple[int, ...]) -> bool:
+            return all(any(history.held_before(self._started_at, (one,))) for one in owners)
+
+        if is_on(ring.owners_of_engine_key(history.key)) and not deleted:
+            # A listing also warns if another region has stood in for unavailable owners.
+            may_be_remote = self._has_warned and not is_on(world.owners_of(history.key))
             world.fail_unless(
-                Exemption.STALE_READ.when(has_moved),
+                Exemption.STALE_READ.when(has_moved or may_be_remote),
                 name,
                 f"listing: {name} is omitted, although all its owners have it",
             )
