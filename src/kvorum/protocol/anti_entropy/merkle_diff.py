@@ -690,7 +690,9 @@ class MerkleDiff:
             start = response.end
             is_bulk = BULK_RECORDS_MIN.is_reached_by(response.sent)
             leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
-            yield from self._send(response, 2 * KEYS_MAX * self._size_factor)
+            # The peer would take single records for requests, and slow down its own repair.
+            in_runs = BULK_RECORDS_MIN.is_reached_by(2 * len(response.wanted))
+            yield from self._send(response, 2 * KEYS_MAX * self._size_factor, in_runs)
             if self.thorough and keys and not (response.sent or response.wanted):
                 yield from self._skip_filled_leaves(leaves, compared)
 

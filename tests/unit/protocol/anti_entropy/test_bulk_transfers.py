@@ -163,6 +163,18 @@ def test_routine_diff_is_abandoned_when_the_peer_fetches_in_bulk(
     assert session.diff is None
 
 
+def test_diff_of_the_sender_fills_an_empty_peer_in_bulk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The peer would take single records for requests, and slow down its background work."""
+    refill = Refill(monkeypatch)
+    monkeypatch.setattr(type(refill.node.anti_entropy), "_on_digest", lambda *_: None)
+    refill.connect(1)
+    sender = refill.cluster[1].node.anti_entropy
+    sender._begin_diff(sender.sessions[EMPTY])
+    refill.until_received(RECORDS)
+    assert not refill.queries
+    assert refill.node.env.bulk_puts > RECORDS * 0.9
+
+
 def test_claim_covers_overlapping_ranges_until_it_is_released_or_expires() -> None:
     harness = OneNode()
     transfers = BulkTransfers(harness.node)
