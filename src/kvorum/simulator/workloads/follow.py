@@ -18,7 +18,7 @@ from kvorum.client.follow.async_worker import BATCH_KEYS, AsyncWorker
 from kvorum.client.follow.requests import RecordKey
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.ops.requests import Get, make_get
-from kvorum.errors import KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
 from kvorum.model.key_hashing import SPACE_RECORDS, engine_key, table_id_of
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
@@ -210,6 +210,11 @@ class SimulatedConsumer:
 
     def _read(self, client: SimulatedClient, key: RecordKey) -> Get[bytes]:
         """Read a key from its owners. A fallback node would stand in for a merely slow owner."""
+        get = self._read_once(client, key)
+        # The first request of a connection to another region can exceed a short timeout.
+        return self._read_once(client, key) if isinstance(get.error, TRANSIENT_ERRORS) else get
+
+    def _read_once(self, client: SimulatedClient, key: RecordKey) -> Get[bytes]:
         get = make_get(self.table, *key, None, None if self._is_atomic else False)
         client.call_session(lambda session: session.submit(get))
         schedule = self._world.schedule
