@@ -18,7 +18,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import is_agreed
+from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 
 
 class RestartReason(Enum):
@@ -90,6 +90,13 @@ class Reconfiguration:
         before, last = core.ring.topology, core.ring.entries
         changed = core.partitions.change(topology)
         self.drop_unassigned_partitions()
+        self._drop_records_as_fallback(
+            [
+                partition
+                for partition in changed
+                if core.me in (entry := last[partition]).owners + entry.others + entry.keepers
+            ]
+        )
         core.membership.on_topology([member.id for member in others])
         core.generations.on_topology()
         core.hints.on_topology(changed)
@@ -116,6 +123,36 @@ class Reconfiguration:
         for partition in partitions:
             core.stale_copies.end(partition)
             core.hints.drop(partition)
+        self._drop_records(partitions)
+
+    def drop_leftover_records(self) -> None:
+        """At the start, delete the records of partitions for which this node only stores hints."""
+        # Compatibility with data of 0.5.0: its nodes could keep such records.
+        core = self._core
+        if not core.store.clean_start:
+            return  # After a crash or damage, the stored topology may be older than the records.
+        shift, count = core.ring.shift, core.records.trees.count_nonempty
+        fallbacks = [
+            one.number for one in core.partitions.held() if one.role == ReplicaRole.FALLBACK
+        ]
+        self._drop_records_as_fallback(
+            [number for number in fallbacks if count(number << shift, number + 1 << shift)]
+        )
+
+    def _drop_records_as_fallback(self, partitions: list[int]) -> None:
+        """Delete the records of those partitions for which this node is a fallback node.
+
+        A former owner is unassigned for an epoch before it becomes a fallback node, but it may skip
+        that epoch. Reap rounds ignore a fallback node's records, so these could bring back deleted
+        values if the partition returned.
+        """
+        core = self._core
+        if is_agreed(core.ring.topology):
+            role_in = core.partitions.role_in
+            self._drop_records([one for one in partitions if role_in(one) == ReplicaRole.FALLBACK])
+
+    def _drop_records(self, partitions: list[int]) -> None:
+        core = self._core
         core.records.drop(*partitions)
         for partition in partitions:
             for feature in core.features:

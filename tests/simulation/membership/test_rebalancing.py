@@ -120,8 +120,8 @@ class Mover:
             fields = ("owners", "next_owners", "last_owners", "fallbacks", "keepers", "passed")
             self.decide(**{field: getattr(result, field) for field in fields})
 
-    def move(self, *owners: int) -> None:
-        """Run all steps of a move, until only ``owners`` store the partition."""
+    def move(self, *owners: int, fallbacks: tuple[int, ...] = ()) -> None:
+        """Run all steps of a move, until only ``owners`` store the partition's records."""
         before = self.stage.world.ring.topology.partitions[self.partition].owners
         self.decide(next_owners=owners, fallbacks=())
         self.await_ready(*owners)
@@ -129,7 +129,7 @@ class Mover:
         leavers = tuple(member for member in before if member not in owners)
         self.decide(last_owners=(), keepers=leavers)
         self.await_ready(*leavers)
-        self.decide(keepers=())
+        self.decide(keepers=(), fallbacks=fallbacks)
 
 
 # Scenarios.
@@ -274,6 +274,16 @@ def former_owner_gets_the_partition_back(stage: Stage) -> None:
     mover.move(1, 2)
 
 
+def former_owner_skips_to_being_a_fallback_node(stage: Stage) -> None:
+    """The same, but the node misses the epoch without it, and so takes part in the reap round."""
+    mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
+    stage.play("put a k=1 as first", "pass 60ms")
+    mover.move(2, 3, fallbacks=(1,))
+    stage.play("delete b k with first", "pass 9s")
+    mover.move(1, 2)
+    stage.play("get b k", "pass 60ms")
+
+
 # Deliberate mistakes.
 
 
@@ -365,6 +375,10 @@ def keeps_unassigned_partitions(patch: Patch) -> None:
     )
 
 
+def keeps_records_as_a_fallback_node(patch: Patch) -> None:
+    patch.setattr(Reconfiguration, "_drop_records_as_fallback", lambda self, partitions: None)
+
+
 MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (only_the_leaving_owner_has_the_write, syncs_only_new_owners, "missed"),
     (anti_entropy_predates_the_write, counts_syncs_of_older_epochs, "missed"),
@@ -378,6 +392,7 @@ MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (partition_returns_to_its_skipped_owner, takes_skipped_owners_back_at_once, "missed"),
     (former_fallback_has_a_hint, forgets_former_fallbacks, "hint dropped"),
     (former_owner_gets_the_partition_back, keeps_unassigned_partitions, "set aside"),
+    (former_owner_skips_to_being_a_fallback_node, keeps_records_as_a_fallback_node, "undead"),
     (only_the_draining_owner_has_the_write, reports_drained_too_early, "lost"),
 ]
 

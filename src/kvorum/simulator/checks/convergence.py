@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.health.survey import stores_records
+from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.exemptions import Exemption
@@ -72,6 +74,7 @@ def _pending_repairs(world: "World", machine: "Machine", process: "Process") -> 
                 found_all = found_all and node.records.table_stats.finds(key)
             # A scan returns fewer rows if the values are large, so continue after the last key.
             start = rows[-1][0] + b"\0"
+        problems += _leftovers(process, counted)
         if counted.leaves != trees.leaves:
             problems.append(f"the Merkle tree leaves of {machine.name} do not match its records")
         if not found_all:
@@ -88,6 +91,18 @@ def _pending_repairs(world: "World", machine: "Machine", process: "Process") -> 
             name = "a former member" if other is None else other.name
             problems.append(f"{machine.name} has not confirmed that it is in sync with {name}")
     return problems
+
+
+def _leftovers(process: "Process", counted: MerkleTrees) -> list[str]:
+    """Describe the partitions whose records a node has kept although they have moved away."""
+    node, shift = process.node, process.node.ring.shift
+    return [
+        f"{process.machine.name} still has records of partition {partition}"
+        for partition, entry in enumerate(node.ring.entries)
+        if is_agreed(node.ring.topology)
+        and not stores_records(entry, node.me)
+        and counted.count_nonempty(partition << shift, partition + 1 << shift)
+    ]
 
 
 def _grouped(records: dict[str, bytes]) -> list[str]:

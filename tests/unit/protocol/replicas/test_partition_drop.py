@@ -130,6 +130,24 @@ def test_unassigned_partition_loses_its_records_and_hints_and_the_others_keep_th
     assert one.env.counters.partitions_left == 1
 
 
+def test_former_owner_that_skips_to_being_a_fallback_node_loses_its_records():
+    one = FormerOwner()
+    one.assign(keepers=(), fallbacks=(1,))
+    assert one.store.get(one.key()) is None
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_clean_start_deletes_the_records_of_a_fallback_node_but_not_its_hints(is_clean):
+    one = FormerOwner(has_record=False)
+    one.assign(keepers=(), fallbacks=(1,))
+    stored = one.store.get(one.hold())
+    one.node.hints._write(one.key(), (2,), 1, Hint(1, 0, 1, (2,), stored).encode())
+    one.store.clean_start = is_clean
+    one.node.reconfiguration.drop_leftover_records()
+    assert (one.store.get(one.key()) is None) == is_clean
+    assert one.node.hints.holds(one.key())
+
+
 def test_dropped_raft_log_loses_its_entries_its_leadership_and_its_share_of_the_space():
     one = OneNode(count=1, n=1, durable=False)
     table = one.create("seats", resolution="atomic")
