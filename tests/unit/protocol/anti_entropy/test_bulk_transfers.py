@@ -169,6 +169,7 @@ def test_diff_of_the_sender_fills_an_empty_peer_in_bulk(monkeypatch: pytest.Monk
     monkeypatch.setattr(type(refill.node.anti_entropy), "_on_digest", lambda *_: None)
     refill.connect(1)
     sender = refill.cluster[1].node.anti_entropy
+    sender.missed.forget_all(EMPTY)
     sender._begin_diff(sender.sessions[EMPTY])
     refill.until_received(RECORDS)
     assert not refill.queries
