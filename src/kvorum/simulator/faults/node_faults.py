@@ -66,7 +66,7 @@ def _all_nodes_fault(strike: Callable[[Machine], None]) -> FaultFunction:
     """Build a fault that stops all nodes at once and restarts them one by one."""
 
     def disaster(world: World, fault: PlannedFault, random: Random) -> str:
-        for machine in world.machines.values():
+        for machine in list(world.machines.values()):  # A stop can complete a departure.
             strike(machine)
             world.until_healed(draw_duration(random, LONGEST_FAULT_US), machine.start)
         return "all"
