@@ -201,6 +201,7 @@ class Exemption(Enum):
         "changes.md#how-long-changes-are-kept", "Nodes keep changes for one day"
     )
     # The earlier changes of a partition that lost a disk while another replica was catching up.
+    # Also a gap that a feed reports after an election among the still empty replicas of a cluster.
     UNCOPIED_CHANGES = Limit(
         "changes.md#how-long-changes-are-kept",
         "counts as lost until it has caught up",

@@ -55,7 +55,9 @@ class DataLoss:
 
     def of_feed(self) -> Exemption | None:
         """Return why a change feed may report a gap."""
-        return self.of_any_log() or Exemption.UNCOPIED_CHANGES.when(bool(self._uncopied_at))
+        were_new = any(one.forgot_changes_early for one in self._world.all_machines.values())
+        is_uncopied = were_new or bool(self._uncopied_at)
+        return self.of_any_log() or Exemption.UNCOPIED_CHANGES.when(is_uncopied)
 
     def _replicas(self, partition: int) -> "list[Machine]":
         """Return the machines that have owned or received a partition at any time."""

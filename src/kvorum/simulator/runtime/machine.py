@@ -118,6 +118,8 @@ class Machine:
         self.started_at = -1
         self.restarted_at: list[int] = []  # The times of all starts but the first.
         self.has_caught_up = False  # Whether the node has ever finished catching up.
+        # Whether the node has reported lost changes before all members had first caught up.
+        self.forgot_changes_early = False
         self.has_damaged_files = False  # Whether a fault has damaged the current disk.
         self.repair = SimulatedRepair(self)
         # Whether the current disk was rolled back, or has ever had a damaged write-ahead log.
@@ -267,7 +269,7 @@ class Machine:
         topology = newest_topology(store, self.topology)
         if self.founding:
             mark_first_store(store, Ring(topology))
-            self.founding = False
+            self.founding, self.has_caught_up = False, True
         if all(candidate.id != self.member for candidate in topology.members):
             self.note("does not start: it has left the cluster")
             self.should_run = False

@@ -107,6 +107,9 @@ class SimulatedEnvironment(Environment):
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
         machine.has_caught_up |= event == "caught_up" and not detail["still_behind"]
+        if event == "changes_forgotten" and machine.world.plan.started_by_hand:
+            members = machine.world.all_machines.values()
+            machine.forgot_changes_early |= not all(one.has_caught_up for one in members)
         # A record that a damaged engine has hidden or brought back can lack its due row.
         lacks_rows = event == "due_rows_restored" and not machine.has_damaged(
             SPACE_RECORDS, SPACE_HINTS
