@@ -223,15 +223,15 @@ class SimulatedRepair:
         machine, world = self._machine, self._machine.world
         machine.note("gets a new disk")
         survey = self.current.survey
-        # The other owners in a new region cannot finish their first catch-up without this node.
-        is_last_in_new_region = (
-            bool(world.plan.regions)
+        # New owners cannot finish their first catch-up without this node.
+        is_last_among_new = (
+            bool(world.plan.regions or world.plan.started_by_hand)
             and not all(one.has_caught_up for one in world.machines.values())
             and survey is not None
             and survey.reason is Reason.LAST_REPLICA
         )
         if not world.exemptions.use(
-            Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside or is_last_in_new_region)
+            Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside or is_last_among_new)
         ):
             world.fail(f"no refill: {machine.name} needs an operator: {self.current.report.reason}")
         machine.wipe()
