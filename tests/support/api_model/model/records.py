@@ -96,6 +96,7 @@ class ElementRecord:
         self.empty = {} if is_map else frozenset()
         self._registers = {name: Register() for name in NAMES}
         self._changes = []
+        self._unfinished = 0  # The number of changes whose ``finish`` has not been called.
         self._expiry = PERMANENT
         # When the key last expired.
         self._ended_at = 0
@@ -138,6 +139,9 @@ class ElementRecord:
         registers = self._registers.values()
         may_be_empty = not any(register.lost(before_call, ()) for register in registers)
         may_have_elements = any(register.candidates(before_call) for register in registers)
+        # A change can begin at the instant at which another ends, but before its ``finish``.
+        has_overlap = self._unfinished > 0
+        self._unfinished += 1
         self._changes.append(call)
         self._write(call, dict.fromkeys(removed) | written)
 
@@ -148,7 +152,8 @@ class ElementRecord:
         def finish():
             self._expiry, widened = before, self._expiry
             is_alone = all(one is call or one.visible_at <= call.began for one in self._changes)
-            if is_alone and call.is_healthy and call.outcome is Outcome.OK:
+            self._unfinished -= 1
+            if is_alone and not has_overlap and call.is_healthy and call.outcome is Outcome.OK:
                 is_expiring = before.earliest <= call.ended
                 olds = [before] * may_have_elements + [None] * (may_be_empty or is_expiring)
                 self._expire(call.ended)
