@@ -245,11 +245,21 @@ class ReapRounds(Task):
             # so that the nodes that must agree to a removal could change.
             return False
         since = self._noticed_at.setdefault(partition, now)
-        if partition in self._backoffs and now < self._backoffs[partition].until:
+        if partition in self._backoffs and now < self._end_of_backoff(partition):
             return False
         before_us = takewhile(lambda owner: owner != self.me, core.ring.all_owners(partition))
         earlier_owners = sum(core.env.links[owner].connected for owner in before_us)
         return now - since >= earlier_owners * REAP_RANK_DELAY.us
+
+    def _end_of_backoff(self, partition: int) -> int:
+        """Return when a round may follow one that removed nothing.
+
+        The owners may differ because a repair is still crossing a slow link. Another round would
+        make its receiver refuse the repair, and would then fail for the same reason.
+        """
+        until, progress = self._backoffs[partition].until, self._core.env.progress
+        others = [owner for owner in self._core.ring.all_owners(partition) if owner != self.me]
+        return max([progress[owner].deadline(until, 0) for owner in others], default=until)
 
     def _begin(self, partition: int) -> int:
         """Start a tombstone removal if all participants are reachable.

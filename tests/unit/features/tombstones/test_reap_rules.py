@@ -436,6 +436,16 @@ def test_pause_doubles_after_each_futile_round_and_ends_with_a_success(monkeypat
         assert one.work(), "the next round does not wait for the timer"
 
 
+@pytest.mark.parametrize(("seconds", "begins"), [(10, False), (400, True)])
+def test_slow_transfer_extends_the_pause_after_a_futile_round_up_to_a_limit(seconds, begins):
+    one = coordinator()
+    one.prepare()
+    one.report(DIFFERS)
+    one.env.progress[2].any_connection.record(1_000, one.env.now + (seconds - 1) * SECOND)
+    assert one.begins(seconds * SECOND) == begins
+    assert begins or one.begins(5 * SECOND)
+
+
 @pytest.mark.parametrize(("is_full", "queued"), [(False, []), (True, [KEY])])
 def test_key_whose_actors_cannot_be_retired_leaves_the_queue(is_full, queued):
     one = coordinator(record=MANY_ACTORS)
