@@ -138,9 +138,11 @@ class SimulatedEngine(DurableMemoryEngine):
                     self._formerly_wrong[key] = self.wrong_rows.pop(key)
                 if key in self.records:
                     self.replaced_rows[key] = self.records[key]
-        disk = self._machine.disk
+        disk, held = self._machine.disk, self.records
         # Like a real engine, this one writes the new records before it frees the old ones.
-        if disk.capacity and not disk.check_capacity(_size_of(puts)):
+        # The summary is an exception, because it does not scale down with the reserve either.
+        added = (row for row in puts if not (row[0].startswith(KEY_SUMMARY) and row[0] in held))
+        if disk.capacity and not disk.check_capacity(_size_of(added)):
             raise EngineFull("No space left on device")
         super().commit(drops, deletes, puts)
         if disk.capacity:
