@@ -257,7 +257,7 @@ class ReplicaHandler(BatchHandler):
         first = rows[0][0]
         if self._space.pauses(self._ring.partition_of_engine_key(first)):
             return self._refuse_for_space()
-        if self._space.is_full:
+        if self._space.is_full or self._space.refuses_replica(len(body)):
             # Check each record, so that deletes are stored even if the others do not fit.
             statuses = [self.on_put(key, copy, epoch, generation) for key, copy in rows]
             return OK if all(each == OK for each in statuses) else self._refuse_for_space()
