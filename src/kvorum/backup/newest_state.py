@@ -149,9 +149,15 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
         f"{local_text(time_of(later[-1].end_us))}: {cause.describe(longest.verdict.nodes)}"
     )
     heard = [span for span in later if not span.verdict.is_silent]
-    if not heard or not _has_changes(timeline, chosen, heard, tables):
+    is_brief = all(abs(time_of(span.end_us) - time) <= BRIEF_GAP for span in heard)
+    # A base that finished just before the cluster failed can have writes that the log lacks.
+    has_later_base = isinstance(chosen, RestorePoint) and any(
+        span.verdict.base and span.verdict.base.name != chosen.base.name for span in later
+    )
+    is_saved = is_brief and has_later_base
+    if not is_saved and not (heard and _has_changes(timeline, chosen, heard, tables)):
         return f"{gap}. No write to the restored tables was saved in that time"
-    if all(abs(time_of(span.end_us) - time) <= BRIEF_GAP for span in heard):
+    if is_brief:
         return f"{gap}. The writes of its first seconds are left out; --incomplete includes them"
     choices = [Choice("Without these writes", chosen)]
     latest = timeline.last_point(True, tables)
