@@ -690,9 +690,7 @@ class MerkleDiff:
             start = response.end
             is_bulk = BULK_RECORDS_MIN.is_reached_by(response.sent)
             leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
-            # The peer would take single records for requests, and slow down its own repair.
-            in_runs = BULK_RECORDS_MIN.is_reached_by(2 * len(response.wanted))
-            yield from self._send(response, 2 * KEYS_MAX * self._size_factor, in_runs)
+            yield from self._send(response, 2 * KEYS_MAX * self._size_factor)
             if self.thorough and keys and not (response.sent or response.wanted):
                 yield from self._skip_filled_leaves(leaves, compared)
 
@@ -801,6 +799,8 @@ class MerkleDiff:
         reader = self._reader
         wanted = sorted(filter(is_record_key, response.wanted[:most]))
         theirs = dict(zip(response.wanted, unpack_hashes(response.hashes), strict=False))
+        # The peer would take many single records for requests, and slow down its own repair.
+        in_runs = in_runs or BULK_RECORDS_MIN.is_reached_by(2 * len(response.wanted))
         batch = reader.new_batch(self.member, in_runs)
         while wanted:
             cost = sent = 0
