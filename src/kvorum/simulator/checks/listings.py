@@ -117,7 +117,8 @@ class ListingChecker:
             if key not in self.listed:
                 is_current = None in states or not self._is_omitted(key)
             elif found := self.listed[key]:
-                is_current = (found.put_ids[0], found.data[0]) in states
+                put_id = found.put_ids[0]
+                is_current = (put_id, found.data[0]) in states or atomic.awaits_application(put_id)
             else:
                 is_current = any(states)
             if not is_current:

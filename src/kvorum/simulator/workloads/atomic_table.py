@@ -111,6 +111,8 @@ class AtomicWorkload:
         # record.
         self._first_applied: dict[bytes, tuple[int, Machine]] = {}
         self.acknowledged: list[AcknowledgedWrite] = []
+        # The put ids of the writes that were acknowledged before any owner had applied them.
+        self.acknowledged_early: set[bytes] = set()
         # By engine key: the highest Raft log index of a record that was removed for good after a
         # delete.
         self.reaped: dict[bytes, int] = {}
@@ -234,7 +236,9 @@ class AtomicWorkload:
         if error is None or isinstance(error, Conflict):
             operation.ended = world.schedule.now
             self._note(asked, error)
-            if error is None and operation.put_id in self._first_applied:
+            if error is None and operation.put_id not in self._first_applied:
+                self.acknowledged_early.add(operation.put_id)
+            elif error is None:
                 index, leader = self._first_applied[operation.put_id]
                 self.acknowledged.append(
                     AcknowledgedWrite(
@@ -305,6 +309,10 @@ class AtomicWorkload:
         """
         if stored and written_by(record_of(stored))[1] is None:
             self.reaped[key] = max(self.reaped.get(key, -1), order_of(record_of(stored))[0])
+
+    def awaits_application(self, put_id: bytes) -> bool:
+        """Return whether a write is acknowledged, but is so far only an entry of the Raft log."""
+        return put_id in self.acknowledged_early and put_id not in self._first_applied
 
     def states_since(self, key: bytes, first_index: int) -> list[Held]:
         """Return the states of a key that owners have applied, from a log index on."""
