@@ -84,6 +84,7 @@ class Exemption(Enum):
     # A node that keeps running with a bad disk or clock.
 
     # The atomic keys of a node's partitions, from the moment at which its disk image is restored.
+    # Also after a copy of its files that lacks only the last half second.
     ROLLED_BACK_VOTER = Limit(
         "operate/failures.md#a-disk-was-rolled-back",
         "the node can vote in Raft elections without the writes that it had acknowledged",

@@ -75,7 +75,7 @@ class DataLoss:
         damaged: dict[int, str] = {}
         for machine in self._replicas(partition):
             damage = [one for one in machine.damage_to(key) if one.at < before]
-            if any(one.is_image for one in damage):
+            if any(one.is_silent for one in damage):
                 return Exemption.ROLLED_BACK_VOTER
             if damage and not machine.is_declared_lost:
                 is_spread = bool(world.plan.servers) and not world.plan.placed_by_node
@@ -122,6 +122,6 @@ class DataLoss:
         """Return whether a key's replica may lack a write of the time ``since`` unknowingly."""
         replicas = self._replicas(self._world.ring.partition_of_engine_key(key))
         damage = [one for machine in replicas for one in machine.damage_to(key) if one.at >= since]
-        if any(one.is_image for one in damage):
+        if any(one.is_silent for one in damage):
             return Exemption.ROLLED_BACK_VOTER
         return Exemption.CORRUPT_EVERYWHERE.when(all(one.damage_to(key, since) for one in replicas))

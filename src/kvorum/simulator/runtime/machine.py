@@ -61,7 +61,8 @@ class Damage(NamedTuple):
 
     at: int
     key: bytes = b""  # The engine key of the record, if only one was affected.
-    is_image: bool = False  # Whether a disk image was restored, which the node cannot notice.
+    # Whether the disk was rolled back in a way that the node may not notice before it votes.
+    is_silent: bool = False
 
 
 class ConversionPace(NamedTuple):
@@ -280,8 +281,7 @@ class Machine:
             f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
         )
         self.started_at = world.schedule.now
-        if self.stopped_at >= 0:
-            self.restarted_at.append(world.schedule.now)
+        self.restarted_at += [self.started_at] if self.stopped_at >= 0 else []
         world.observer.on_start(self)
         try:
             self.process = process = Process(self, store, plan.config)
@@ -429,7 +429,10 @@ class Machine:
         # Restoring the backup undoes any data loss that happened after the backup was taken. Reset
         # the list of losses to the one that was saved with the backup.
         self.losses = snapshot.losses[:]
-        self._destroyed(snapshot.taken_at, snapshot.is_image)
+        # Peers learn of a node's writes only once in each probe interval.
+        age_us = self.world.schedule.now - snapshot.taken_at
+        is_recent = 0 < age_us < self.world.plan.config.probe_interval_ms * 1000
+        self._destroyed(snapshot.taken_at, snapshot.is_image or is_recent)
         self.world.observer.on_restored(self, snapshot.taken_at)
 
     def flip_log_bit(self, random: Random) -> str:
@@ -447,12 +450,12 @@ class Machine:
         self.has_damaged_files = self.may_lack_synced_writes = True
         self._destroyed()
 
-    def _destroyed(self, since: int = -1, is_image: bool = False) -> None:
+    def _destroyed(self, since: int = -1, is_silent: bool = False) -> None:
         """Record that the disk has lost everything that was written after ``since``."""
         now = self.world.schedule.now
         self.destroyed_at = now
         self.losses.append((since, now))
-        self.damage.append(Damage(now, is_image=is_image))
+        self.damage.append(Damage(now, is_silent=is_silent))
         self.world.observer.on_destroyed(self, since=since)
 
     def damage_to(self, key: bytes = b"", since: int = 0) -> list[Damage]:
