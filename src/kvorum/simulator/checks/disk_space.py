@@ -29,8 +29,10 @@ def watch_disks(world: "World", until: int) -> None:
     """Poll the nodes' statuses like a monitoring system, and enlarge the disks at ``until``."""
     for process in world.running:
         status = process.node.status(0)
-        world.counts[FULL] += status.uses_reserve
         meter = process.node.space.meter
+        # Hints are clients' data. Which node receives them is a matter of chance in either run.
+        hint_bytes = process.node.hints.bytes
+        world.counts[FULL] += status.uses_reserve and meter.room + hint_bytes < meter.reserve
         world.counts[NEARLY_FULL] += meter.room < meter.reserve + REPAIR_OVERHEAD_BYTES
         world.counts[PAUSED] += status.partitions_paused > 0
         world.crowded |= status.uses_reserve
