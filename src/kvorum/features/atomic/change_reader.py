@@ -159,7 +159,7 @@ class ChangeReader:
         reached = start
         for index, entry in self._entries_after(log, read.table.id, start):
             if not entry:
-                return reached if reached > start else GONE
+                return reached if reached > start else NO_ANSWER if entry is None else GONE
             table_id = changed_table_of(entry)
             if table_id == read.table.id:
                 read.add(log.partition, index, entry)
@@ -177,15 +177,19 @@ class ChangeReader:
 
     def _entries_after(
         self, log: RaftLog, table_id: bytes, start: int
-    ) -> Iterator[tuple[int, bytes]]:
-        """Yield a table's spared entries and then all applied ones. An unreadable one is empty."""
+    ) -> Iterator[tuple[int, bytes | None]]:
+        """Yield a table's spared entries and then all applied ones.
+
+        A damaged entry is empty. None means that the engine has failed, which may be temporary.
+        """
         store, first = self._core.store, start + 1
         while first < log.first_stored_index:
             try:
                 spared = read_spared(store, log.partition, table_id, first, log.first_stored_index)
             except EngineFailed:
-                spared = None
-            if spared is None or spared.is_damaged:
+                yield first, None
+                return
+            if spared.is_damaged:
                 yield first, b""
                 return
             yield from spared.entries
