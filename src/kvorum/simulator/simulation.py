@@ -26,7 +26,7 @@ from kvorum.model.placement.rebalance import on_separate_machines
 from kvorum.simulator.checks.damage import find_remaining_damage
 from kvorum.simulator.checks.data_loss import DataLoss
 from kvorum.simulator.checks.expiry import ExpiryChecker
-from kvorum.simulator.checks.forgetting import check_forgotten_members
+from kvorum.simulator.checks.forgetting import check_forgotten_members, excuse_only_copies
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.checks.lag import LagChecker
@@ -413,6 +413,8 @@ class World:
         """Record that a member has left the cluster and stopped."""
         self.machines.pop(machine.member, None)
         self.count("members left")
+        if machine.is_forgotten:
+            excuse_only_copies(machine)  # It has accepted writes until it learned of its removal.
 
     def add_client(
         self, knows_all: bool = False, only: int = 0, region: str | None = None

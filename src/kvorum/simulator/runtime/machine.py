@@ -97,6 +97,7 @@ class Machine:
         self.should_run = True
         self._start_attempts = 0
         self.has_left = False  # Whether the member has been decommissioned.
+        self.is_forgotten = False  # Whether the cluster has removed the member as dead.
         self.is_declared_lost = False  # Whether the member's region has been declared lost.
         self.paused = False
         self.when_resumed: list[Callable[[], None]] = []
