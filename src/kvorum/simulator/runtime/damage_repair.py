@@ -226,7 +226,7 @@ class SimulatedRepair:
         # New owners cannot finish their first catch-up without this node.
         is_last_among_new = (
             bool(world.plan.regions or world.plan.started_by_hand)
-            and not all(one.has_caught_up for one in world.machines.values())
+            and not all(one.has_caught_up for one in world.all_machines.values())
             and survey is not None
             and survey.reason is Reason.LAST_REPLICA
         )

@@ -30,6 +30,10 @@ class NodeWorld(ClientWorld, Reporter, Protocol):
     points_open: bool
     exemptions: ExemptionLog
 
+    @property
+    def has_lost_removals(self) -> bool:
+        """Whether a region was declared lost, but no member has the topology that says so."""
+
     def on_topology(self, machine: "Machine", topology: Topology) -> None:
         """Record that a node has applied a topology."""
 
