@@ -20,6 +20,7 @@ from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
+from kvorum.thresholds import BULK_RECORDS_MIN
 from tests.support.seeds import first_seed
 
 RECORDS: Final = 300
@@ -63,11 +64,14 @@ def run_until_converged(world: World) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("responder", "missed_bytes", "in_runs"), [(2, 0, True), (1, 0, False), (1, 1 << 20, True)]
+    ("responder", "missed_bytes", "in_runs"),
+    [(2, 0, True), (1, 0, True), (1, 0, False), (1, 1 << 20, True)],
 )
 def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
     monkeypatch: pytest.MonkeyPatch, responder: int, missed_bytes: int, in_runs: bool
 ) -> None:
+    if not in_runs:
+        monkeypatch.setattr(BULK_RECORDS_MIN, "value", 2 * RECORDS + 1)
     world = cluster_with_an_empty_replica(1, missed_bytes)
     excess: list[int] = []
     # The number of records sent in runs (True) and one by one (False).
