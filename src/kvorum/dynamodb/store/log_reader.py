@@ -59,7 +59,9 @@ class LogEntryReader:
         The leader may no longer have those entries. Raises ``Failure`` if a replica that may have
         older entries does not respond.
         """
-        responses = yield from self._ask_owners(spans, are_prompt=True)
+        # Divide the owners only once, so that one which recovers meanwhile is not left out.
+        requests = [self._requests_to_owners(span) for span in spans]
+        responses = yield from self._send([prompt for prompt, _ in requests])
         # An owner that is silent could delay the call, so it is asked only if it is needed.
         lacking = [
             position
@@ -67,7 +69,7 @@ class LogEntryReader:
             if (read := _oldest(responses[position], first_index)) is None
             or (start_of(read) > first_index and not self._has_expired(read))
         ]
-        others = yield from self._ask_owners([spans[one] for one in lacking], are_prompt=False)
+        others = yield from self._send([requests[position][1] for position in lacking])
         for position, results in zip(lacking, others, strict=True):
             responses[position] += results
         best = []
@@ -86,17 +88,18 @@ class LogEntryReader:
             best.append(read)
         return best
 
-    def _ask_owners(self, spans: Sequence[Span], are_prompt: bool) -> Steps[list[list[Response]]]:
-        """Read each log range from the owners that should respond promptly, or from the rest."""
+    def _requests_to_owners(self, span: Span) -> tuple[list[NodeRequest], list[NodeRequest]]:
+        """Return the requests to the owners that should respond promptly, and to the others."""
         groups, env = self._call.node.feature(AtomicTables).groups, self._call.env
-        requests = [
-            [
-                log_request(self._table, *span, position)
-                for position, owner in enumerate(groups.primary_region.owners(span[0]), 1)
-                if (owner == groups.me or env.prefers(owner)) == are_prompt
-            ]
-            for span in spans
-        ]
+        prompt: list[NodeRequest] = []
+        silent: list[NodeRequest] = []
+        for position, owner in enumerate(groups.primary_region.owners(span[0]), 1):
+            requests = prompt if owner == groups.me or env.prefers(owner) else silent
+            requests.append(log_request(self._table, *span, position))
+        return prompt, silent
+
+    def _send(self, requests: list[list[NodeRequest]]) -> Steps[list[list[Response]]]:
+        """Send the requests of several log ranges together, and return the responses of each."""
         together = [request for of_span in requests for request in of_span]
         results = iter((yield from self._call.try_send_all(together)) if together else ())
         return [[next(results) for _ in of_span] for of_span in requests]

@@ -1,6 +1,7 @@
 """Tests for merging the Raft logs of many partitions into one shard without gaps or duplicates."""
 
 import json
+from itertools import chain, repeat
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
@@ -203,6 +204,14 @@ def test_stream_asks_a_silent_replica_if_no_other_one_has_the_entries() -> None:
     failure = Failure("InternalServerError", "no response")
     with pytest.raises(Failure):
         next(reader_of([*lacking, failure], silent=(2,)).read([(0, 10, 20)]))
+
+
+def test_stream_asks_a_replica_that_has_recovered_while_the_others_were_asked() -> None:
+    reader = reader_of([encoded(15, 20), encoded(12, 20), encoded(10, 20)])
+    states = {1: repeat(True), 2: chain([False], repeat(True))}
+    reader._call.env.prefers = lambda owner: next(states[owner])
+    (read,) = read_by(reader, (0, 10, 20))
+    assert read.start == log_key(0, 10)
 
 
 def test_consumer_misses_no_records_when_clock_jumps(
