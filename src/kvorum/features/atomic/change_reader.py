@@ -159,7 +159,8 @@ class ChangeReader:
         reached = start
         for index, entry in self._entries_after(log, read.table.id, start):
             if not entry:
-                return reached if reached > start else NO_ANSWER if entry is None else GONE
+                failure = NO_ANSWER if entry is None else GONE
+                return reached if reached > start else failure
             table_id = changed_table_of(entry)
             if table_id == read.table.id:
                 read.add(log.partition, index, entry)
