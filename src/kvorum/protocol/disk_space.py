@@ -121,9 +121,11 @@ class DiskSpace:
     def fetches_itself(self, partition: int) -> bool:
         """Return whether only this node's own Merkle diffs may bring in a partition's records.
 
-        In a peer's diff, this node would ask for records without knowing their size.
+        In a peer's diff, this node would ask for records without knowing their size. This includes
+        a partition that the node drains, because it may be incoming again when the records arrive.
         """
-        return (self.is_low or self.meter.has_shrunk_buffer) and self._is_incoming(partition)
+        lacks_room = self.is_low or self.meter.has_shrunk_buffer
+        return lacks_room and self._me not in self._ring.owners(partition)
 
     def _is_incoming(self, partition: int) -> bool:
         ring = self._ring

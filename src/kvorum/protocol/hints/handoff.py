@@ -174,11 +174,10 @@ class Handoff(Task):
 
     @override
     def work_for(self, allowance: int) -> int:
-        shared = self._shared
         if not self._hints.loaded:
             self._hints.load()
             return HINTS_PER_LOAD_STEP * RECORD_READ
-        if self._hints.outdated and shared.store.writable:
+        if self._hints.outdated and self._can_rewrite_hints():
             return self._reassign_some(allowance)
         owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
         if not owners:
@@ -192,6 +191,12 @@ class Handoff(Task):
                 cost += self._step(owner, self._hints.backlogs[owner], allowance - cost)
         return cost
 
+    def _can_rewrite_hints(self) -> bool:
+        """Return whether there is room now. A nearly full disk has room for one flush at a time."""
+        buffer = self._shared.store.buffer
+        is_flushing = buffer.wants_freeze or buffer.frozen is not None
+        return not (buffer.refusal or (is_flushing and self._shared.space.meter.has_shrunk_buffer))
+
     def _reassign_some(self, allowance: int) -> int:
         """Readdress some hints of moved partitions to the new owners, and return the cost."""
         shared = self._shared
@@ -204,6 +209,8 @@ class Handoff(Task):
         while keys and cost < allowance and self._reassign(keys[-1], is_only_replica):
             del keys[-1]
             cost += RECORD_READ
+            if not self._can_rewrite_hints():
+                break
         if not keys:
             del hints.outdated[partition]
         return cost
