@@ -100,6 +100,9 @@ class WritabilityChecker:
 
     def check_fully_healed(self) -> None:
         """Check that a put to each table succeeds after all faults have been healed."""
+        # A node that ran with damaged files when the faults ended may have stopped since then.
+        world = self._world
+        world.schedule.run_until(world.schedule.now + COMPLETION_TIMEOUT_US, lambda: world.writable)
         chosen: dict[str, Write] = {}
         for write in self._choose([]):
             chosen.setdefault(write.table.name, write)
