@@ -334,6 +334,16 @@ def test_killed_service_continues_and_makes_a_base_only_if_it_must(cluster, back
     assert len(backup.failures) == loss.endswith("file")
 
 
+def test_service_that_starts_as_the_cluster_fails_keeps_the_saved_tables(cluster, backup):
+    backup.close()
+    backup.start()
+    cluster.lose_power("abc", at_once=True)
+    backup.run(40)
+    last = backup.timeline().last_point(allow_incomplete=True)
+    assert not last.manifest.is_complete
+    assert backup.values_at(last.ended, allow_incomplete=True) == OLD
+
+
 def test_running_service_replaces_a_base_whose_data_has_disappeared(backup, monkeypatch):
     monkeypatch.setattr(service, "UPKEEP_INTERVAL", SECOND)
     backup.close()

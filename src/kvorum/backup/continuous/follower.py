@@ -133,6 +133,8 @@ class LogFollower:
         self._batches = BatchBuilder(self._catalog)
         # The members that have reported their tables and users since their logs last broke.
         self._with_catalog: set[int] = set()
+        # The catalog of the previous service, which applies until a member has reported one.
+        self._resumed_catalog: SavedCatalog | None = None
         self._call = client.runtime.new_call()
         self._open: deque[_OpenPoll] = deque()
         self._fetches: dict[int, ControlRequest[FramesAnswer]] = {}
@@ -141,7 +143,8 @@ class LogFollower:
         self._completed_at = 0
         self._last_responses: list[tuple[int, LogAnswer]] = []
 
-    def resume(self, checkpoint: Checkpoint) -> None:
+    def resume(self, checkpoint: Checkpoint, catalog: SavedCatalog | None) -> None:
+        self._resumed_catalog = catalog
         self.next_number = checkpoint.next_point
         self.cursors, self.saved = dict(checkpoint.cursors), checkpoint.cursors
 
@@ -347,6 +350,8 @@ class LogFollower:
                 self._with_catalog.add(member)
             elif member not in self._with_catalog:
                 poll.exclude(member, GapCause.LOG_BROKEN)
+        if self._with_catalog:
+            self._resumed_catalog = None
         # The previous poll counts too, so that the logs have the writes which a node handed over
         # before it was vouched for.
         vouching = Vouching()
@@ -359,7 +364,7 @@ class LogFollower:
             poll.ended_us - (poll.ended_at - poll.began_at),
             poll.ended_us,
             poll.topology,
-            self._catalog.saved(),
+            self._resumed_catalog or self._catalog.saved(),
             self._catalog.take_lowest_w(),
             self._catalog.lacks_settings,
             poll.answers,

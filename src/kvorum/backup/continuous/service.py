@@ -94,6 +94,7 @@ class ContinuousBackup:
             timeline = Timeline(location)
             self._log = LogBuilder(timeline.last_file)
             checkpoint = self._resume(timeline)
+            last_catalog = timeline.last_catalog()
             self._coverage = Coverage(checkpoint.bases)
             bases = [base.id for base in checkpoint.bases]
             self._drop_bases(unusable_bases(location, timeline, bases, self._log.number - 1))
@@ -103,7 +104,7 @@ class ContinuousBackup:
         self._follower = LogFollower(
             client, now, checkpoint.reader, LEASE_SECONDS, BACKUP_POLL_TIMEOUT.us
         )
-        self._follower.resume(checkpoint)
+        self._follower.resume(checkpoint, last_catalog)
         self._judge = PointJudge(self._coverage, self._log, checkpoint)
         self._saver = LogSaver(
             client, timeline, self._jobs.claim, self._events, self._jobs.prune, use_threads

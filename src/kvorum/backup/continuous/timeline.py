@@ -244,6 +244,13 @@ class Timeline:
         """Return the tables and users at a time within a span. Raises ``BackupDamaged``."""
         return self._catalog(self._find(span, time_us)[1])
 
+    def last_catalog(self) -> SavedCatalog | None:
+        """Return the tables and users of the last point, unless its file is missing or damaged."""
+        try:
+            return self.catalog_at(self.spans[-1], self.spans[-1].end_us) if self.spans else None
+        except BackupDamaged:
+            return None
+
     def file_at(self, span: Span, time_us: int) -> int:
         """Return the file that lists the point for a time within a span."""
         return self._find(span, time_us)[0]
