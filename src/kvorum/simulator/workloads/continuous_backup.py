@@ -44,6 +44,9 @@ from kvorum.thresholds import WAL_PAGE_BYTES
 INTERVALS: Final = Intervals(
     poll_us=SECOND // 3, save_us=SECOND, base_us=7 * SECOND, recent_files=1
 )
+# Each poll takes a round trip or more to fetch, and the simulated service has no thread for its
+# bases. With a distant region, it can only reduce a backlog at the real intervals.
+DISTANT_INTERVALS: Final = Intervals(save_us=INTERVALS.save_us, recent_files=1)
 IMPATIENT_SHARE: Final = 0.7  # Share of the services whose bases do not wait for missing nodes.
 RESTORED_SHARE: Final = 0.25  # Share of the runs that also write one point into a second cluster.
 DISASTER_SHARE: Final = 0.3
@@ -77,7 +80,12 @@ class ContinuousBackupWorkload:
             self.serve(begin + min(at, plan.duration))
             self.check_default_choice()
 
-    def serve(self, killed_at: int, is_enough: Callable[[], bool] = lambda: False) -> None:
+    def serve(
+        self,
+        killed_at: int,
+        is_enough: Callable[[], bool] = lambda: False,
+        intervals: Intervals = INTERVALS,
+    ) -> None:
         """Run the service in any region, kill it, and check the time that it has reported."""
         world = self._world
         while world.schedule.now < killed_at and not is_enough():
@@ -91,7 +99,7 @@ class ContinuousBackupWorkload:
                         client,
                         self.location,
                         now=self.now,
-                        intervals=INTERVALS,
+                        intervals=intervals,
                         allow_incomplete=self._random.random() < IMPATIENT_SHARE,
                     )
                     with closing(service):
@@ -140,7 +148,8 @@ class ContinuousBackupWorkload:
         before = self._live_records()
         is_slow = world.plan.regions and WAL_PAGE_BYTES.name in world.plan.thresholds
         timeout_us = SMALL_PAGES_RECOVERY_TIMEOUT_US if is_slow else RECOVERY_TIMEOUT_US
-        self.serve(idle_at + timeout_us, lambda: self.reported_at > idle_at)
+        intervals = DISTANT_INTERVALS if world.plan.regions else INTERVALS
+        self.serve(idle_at + timeout_us, lambda: self.reported_at > idle_at, intervals)
         if self.reported_at > idle_at:
             unchanged = dict(sorted(before.items() & self._live_records().items()))
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)
