@@ -277,7 +277,7 @@ class Repair:
             self.state = RepairState.FINISHING
             return self._delete_old_files
         elif self.state is RepairState.FINISHING:
-            seconds = self._now_seconds() - self.report.found_at
+            seconds = max(self._now_seconds() - self.report.found_at, 0)
             core.env.report("refill_finished", seconds=seconds)
             with suppress(OSError):  # The next start then finishes the refill again.
                 self._enter(RepairState.INTACT, self.report.done())
