@@ -116,7 +116,7 @@ class DescriptionFences:
         stored = leader.unapplied_records.get(key) or core.records.get(key)
         if stored is None:
             return 0
-        if not stored:
+        if not stored or leader.groups.replaced_records.is_in_doubt(leader.log.partition, key):
             raise NotWritten(
                 OVERLOADED,
                 "the table's version is damaged on the leader and is being repaired; try again",

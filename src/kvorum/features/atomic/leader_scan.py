@@ -80,7 +80,8 @@ def scan_on_leader(
         chunk = chunks.read_for_check(table_id, start, end, reverse != 0, wall, most)
     else:
         chunk = chunks.read_live(table_id, start, end, reverse != 0, wall, most)
-    if chunk.damaged:
+    replaced = leader.groups.replaced_records
+    if chunk.damaged or replaced.has_any_in_doubt(log.partition, chunk.start, chunk.end):
         raise CorruptRecord
     stored_records = chunk.stored_records
     newer = [key for key in unapplied if chunk.start <= key < chunk.end]

@@ -565,6 +565,8 @@ class AtomicRequests(TableKind):
         stored = leader.unapplied_records.get(key)
         if stored is None:
             stored = self._core.records.get(key)
+            if self.groups.replaced_records.is_in_doubt(leader.log.partition, key):
+                stored = b""
         if stored is None or (not stored and put is not None and _replaces_all(put)):
             return b""
         if not stored:

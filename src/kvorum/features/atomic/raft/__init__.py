@@ -118,6 +118,8 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
     stops. Here, a node whose disk hangs, is full or has a corrupt record remains reachable. It
     therefore appoints a successor and does not campaign (``health/conditions.py``). A node
     whose disk is nearly exhausted also refuses entries, if the others have a majority without it.
+    A record that was repaired from one owner counts as corrupt until the others have been asked
+    (``replaced_records.py``).
     Traces: ``leader_disk_hangs``, ``all_disks_hang``, ``leader_disk_is_full``,
     ``leader_finds_corrupt_record``, ``corrupt_record_awaits_repair``.
 

@@ -96,15 +96,16 @@ class StateMachine:
         self._records.write(key, current, stored)
         return True
 
-    def repair(self, log: RaftLog, key: bytes) -> None:
+    def repair(self, log: RaftLog, key: bytes) -> bool:
         """Restore a damaged record from the Raft log, if its entry is not compacted yet.
 
         The log is a better source than another owner, because the other owner may have an older
-        version of the record.
+        version of the record. Return whether the stored record is known to be current now.
         """
         for index in range(log.applied_index, log.compacted_index, -1):
             entry = log.entry_at(index)
             for changed_key, stored in changes_of(entry) if entry else ():
                 if changed_key == key:
-                    self._write(key, stored)
-                    return
+                    return self._write(key, stored)
+        current = self._records.get(key)
+        return bool(current and index_of(current, record_offset(current)) >= log.compacted_index)

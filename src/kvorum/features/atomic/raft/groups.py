@@ -28,7 +28,7 @@ from typing import Final
 
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
-from kvorum.features.atomic.raft.entry import is_refusal, records_of, term_and_time
+from kvorum.features.atomic.raft.entry import is_refusal, log_key, records_of, term_and_time
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import (
     NEVER,
@@ -42,6 +42,7 @@ from kvorum.features.atomic.raft.log import (
     stored_term,
 )
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
+from kvorum.features.atomic.raft.replaced_records import ReplacedRecords
 from kvorum.features.atomic.raft.retention import Retention
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
@@ -51,6 +52,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import Condition, Conditions
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.protocol.timers import Timer
+from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import OVERDUE
 from kvorum.wire.messages.raft import RaftTerms
@@ -74,7 +76,8 @@ class RaftGroups:
         "_busy_until", "_core", "_deferral_timer", "_deferring", "_known_terms", "_remote_logs",
         "_reported_terms", "_started_at", "_stored_states", "active_leaders", "active_logs",
         "conditions", "cross_checks", "env", "leaders", "logs", "may_defer", "me",
-        "primary_region", "replica_sets", "retention", "ring", "state_machine", "when_durable",
+        "primary_region", "replaced_records", "replica_sets", "retention", "ring", "state_machine",
+        "when_durable",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -88,6 +91,7 @@ class RaftGroups:
         self.primary_region = PrimaryRegion(core)
         self.state_machine = StateMachine(core)
         self.cross_checks = CrossChecks(core)
+        self.replaced_records = ReplacedRecords(core)
         self.retention = Retention(core.store, UnreadChanges(core.registry))
         self._started_at: int = core.handshakes.steady
         # The logs that were opened since the node started, by partition.
@@ -160,7 +164,8 @@ class RaftGroups:
             # An empty ``state`` can mean that the stored state is either missing or damaged. Check
             # the store directly, because a log with a damaged state must not be mistaken for a new
             # log.
-            is_uninitialized = core.store.get(raft_state_key(partition)) is None
+            is_missing = core.store.get(raft_state_key(partition)) is None
+            is_uninitialized = is_missing and not self._has_orphaned_entries(partition)
             log = self.logs[partition] = RaftLog(
                 core.store, partition, state, is_uninitialized, self.put_id_time
             )
@@ -174,6 +179,19 @@ class RaftGroups:
             log.is_voting = self.primary_region.is_here and core.refills.has_all_votes(partition)
         self.active_logs[partition] = None
         return log
+
+    def _has_orphaned_entries(self, partition: int) -> bool:
+        """Return whether damaged files have entries of a log, so that they must hide its state.
+
+        The list that would reveal that (``storage/expected_rows.py``) may be unreadable too.
+        """
+        if not self._core.refills.has_damaged_files:
+            return False
+        try:
+            low, high = log_key(partition, 0), log_key(partition, (1 << 64) - 1)
+            return bool(self._core.store.scan(low, high, 1))
+        except EngineFailed:
+            return True
 
     def open_to_vote(self, partition: int) -> RaftLog | None:
         """Return a partition's log, or None if this node may not vote or accept entries."""
@@ -284,8 +302,8 @@ class RaftGroups:
     def repair(self, key: bytes) -> None:
         """Restore a damaged record from the log, if the log still has its entry."""
         log = self.find(self.ring.partition_of_engine_key(key))
-        if log is not None:
-            self.state_machine.repair(log, key)
+        if log is not None and not self.state_machine.repair(log, key):
+            self.replaced_records.add(log.partition, key)
 
     # Voting and non-voting replicas.
 

@@ -124,4 +124,6 @@ class LeadershipTransfer:
         core, since = self._core, self._corrupt_since.get(partition)
         if since is None or core.env.now - since >= CORRUPT_PAUSE_US:
             return False
-        return core.store.buffer.holds_damaged(*core.ring.partition_range(partition))
+        low, high = core.ring.partition_range(partition)
+        is_in_doubt = self._groups.replaced_records.has_any_in_doubt(partition, low, high)
+        return is_in_doubt or core.store.buffer.holds_damaged(low, high)
