@@ -409,6 +409,15 @@ class World:
         """Whether a region was declared lost, but no member has the topology that says so."""
         return bool(self.ring.topology.removals) and self.has_lost_topology
 
+    @property
+    def awaits_former_member(self) -> bool:
+        """Whether lost disks have left all nodes with a topology from before a departure."""
+        left = [machine.member for machine in self.all_machines.values() if machine.has_left]
+        return any(machine.destroyed_at >= 0 for machine in self.machines.values()) and any(
+            all(process.node.ring.member(member) is not None for process in self.running)
+            for member in left
+        )
+
     def depart(self, machine: Machine) -> None:
         """Record that a member has left the cluster and stopped."""
         self.machines.pop(machine.member, None)

@@ -741,6 +741,8 @@ class InvariantChecker:
         world, key = self._world, copy.version.write.key
         partition, member = world.ring.partition_of_engine_key(key), copy.machine.member
         owners, topologies = world.ring.owners(partition), world.topologies_seen.values()
+        if copy.machine.has_left and world.awaits_former_member:
+            return Exemption.LOST_METADATA
         is_lost = (
             member not in owners
             and any(member in one.partitions[partition].owners for one in topologies)

@@ -155,12 +155,9 @@ class ContinuousBackupWorkload:
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)
         else:
             is_damaged = any(process.store.buffer.quarantined() for process in world.running)
-            # A node that has lost its disk can restart with a topology from before a departure.
-            members = [world.all_machines.get(one.id) for one in world.ring.topology.members]
-            awaits_former_member = any(one is not None and one.has_left for one in members)
             world.fail_unless(
                 Exemption.BACKUP_OF_DAMAGE.when(is_damaged)
-                or Exemption.LOST_METADATA.when(awaits_former_member),
+                or Exemption.LOST_METADATA.when(world.awaits_former_member),
                 "",
                 f"not restorable: the healed cluster has {Timeline(self.location).gaps()[-1:]}",
             )
