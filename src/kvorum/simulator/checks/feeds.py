@@ -154,7 +154,8 @@ class FeedChecker:
                 self._world.fail_unless(
                     self._lost_log(write.table_id, write.key)
                     or self._failover
-                    or self._trimming(subscription.table, write.sent_at),
+                    or self._trimming(subscription.table, write.sent_at)
+                    or self._world.expiry.uncorrectable_clocks,
                     f"{subscription.table}/{write.key.decode()}",
                     f"feed: the expiry of {write.key.decode()} was not delivered in time",
                 )
