@@ -28,6 +28,9 @@ def wrong_clock(world: World, fault: PlannedFault, random: Random) -> str:
     world.expiry.on_wrong_clock(machine.member, fault.amount)
 
     def repair() -> None:
+        if machine.clock_error > 0:
+            # The node has taken its time from its peers, so it has followed one that is ahead.
+            machine.was_clock_set_back |= any(one.skew > 0 for one in world.machines.values())
         machine.clock_error = 0
 
     def watch() -> None:
