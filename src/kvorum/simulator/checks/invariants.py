@@ -85,7 +85,14 @@ from the responses that clients were sent.
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.results import Found, Sibling, Stored
-from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled, TooManySiblings
+from kvorum.errors import (
+    KvorumError,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumNotMet,
+    Throttled,
+    TooManySiblings,
+)
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
@@ -617,7 +624,7 @@ class InvariantChecker:
     def _is_refused_while_initializing(
         self, error: KvorumError, key: bytes, started_at: int
     ) -> bool:
-        """Return whether a request began before any of the key's owners in a region was ready.
+        """Return whether a request began before all of the key's owners were ready.
 
         A node that is started by hand does not serve an empty replica until it has heard from the
         other regions, because those regions might be the only ones that know of earlier tombstone
@@ -627,17 +634,16 @@ class InvariantChecker:
         world = self._world
         if not (world.plan.started_by_hand and world.remote_rings and key):
             return False
-        if world.schedule.now >= FIRST_SYNC_US or not RefusalCause.NO_OWNER_REACHABLE.explains(
-            error
-        ):
+        lacks_owners = RefusalCause.NO_OWNER_REACHABLE.explains(error) or isinstance(
+            error, QuorumNotMet
+        )
+        if world.schedule.now >= FIRST_SYNC_US or not lacks_owners:
             return False
         partition = world.ring.partition_of_engine_key(key)
         return any(
-            all(
-                self._initialized_at.get((owner, partition), started_at) >= started_at
-                for owner in ring.owners(partition)
-            )
+            self._initialized_at.get((owner, partition), started_at) >= started_at
             for ring in (world.ring, *world.remote_rings)
+            for owner in ring.owners(partition)
         )
 
     def check_deadline(self, what: str, started_at: int) -> None:
