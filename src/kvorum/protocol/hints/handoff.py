@@ -177,8 +177,9 @@ class Handoff(Task):
         if not self._hints.loaded:
             self._hints.load()
             return HINTS_PER_LOAD_STEP * RECORD_READ
-        if self._hints.outdated and self._can_rewrite_hints():
-            return self._reassign_some(allowance)
+        if self._hints.outdated:
+            # Nothing is sent meanwhile, because a former owner could accept a hint as delivered.
+            return self._reassign_some(allowance) if self._can_rewrite_hints() else 0
         owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
         if not owners:
             return 0
