@@ -5,7 +5,8 @@ as many nodes as the operation needs. The operation must complete within ``LIMIT
 of three times: when the client became entitled, when the operation began, and when the last failure
 occurred anywhere. This means that no operation may wait for the failure detector. An operation that
 needs three nodes may take twice as long, because it may be forwarded repeatedly to nodes that reach
-only one other node, each of which waits for its connections.
+only one other node, each of which waits for its connections. If it is a put that may move, it gets
+three times as long, because its first attempts are too short for these waits, and expire.
 
 An operation that was entitled from its start must not be refused for lack of nodes either. Its
 coordinator has to wait until its connections are reestablished.
@@ -31,7 +32,7 @@ Only plans with ``prompt`` set are checked, because their disks, network and pro
 The limit applies to the default durations, and grows with scaled ones.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
@@ -63,6 +64,14 @@ def _follows_another_write(operation: "WorkloadOperation") -> bool:
         and other.started_at < operation.started_at
         for other in operation.client.pending
     )
+
+
+def _limit_us(request: Get[Any] | Put[Any], needed: int) -> int:
+    """Return the time limit of an operation that needs this many nodes, and no election."""
+    if needed <= 2:
+        return LIMIT_US
+    may_move = isinstance(request, Put) and request.repeatable
+    return LIMIT_US * (needed if may_move else needed - 1)
 
 
 class LivenessChecker:
@@ -235,7 +244,7 @@ class LivenessChecker:
             began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
         limit_us = self._world.plan.stretched(
-            ATOMIC_LIMIT_US if is_atomic else LIMIT_US * max(needed - 1, 1)
+            ATOMIC_LIMIT_US if is_atomic else _limit_us(request, needed)
         )
         if took > limit_us and operation not in self._reported:
             if is_in_doubt:
