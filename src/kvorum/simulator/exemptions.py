@@ -271,7 +271,11 @@ class Exemption(Enum):
         "Retries can also fail for a minute after a node",
     )
     # A put with fewer than ``w`` acknowledgments, in a region that has fewer than ``w`` owners.
-    TOO_FEW_OWNERS = KnownFault("a region with fewer owners than w lowers the write quorum")
+    TOO_FEW_OWNERS = KnownFault(
+        "a region with fewer owners than w lowers the write quorum",
+        "operate/cluster.md#remove-a-node",
+        "In a region with fewer than `w` nodes, a write succeeds as soon as",
+    )
     # In the accident runs, an unavailable table that status does not list.
     STATUS_WITHOUT_TABLES = KnownFault("status omits tables if it asks a node with a new disk")
     # In the API model, items that a batch leaves unprocessed in the first second of a table.
