@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import compress
 from typing import Final
 
 from kvorum.dynamodb.errors import Failure
@@ -62,7 +63,11 @@ class LogEntryReader:
         # Divide the owners only once, so that one which recovers meanwhile is not left out.
         requests = [self._requests_to_owners(span) for span in spans]
         responses = yield from self._send([prompt for prompt, _ in requests])
-        # An owner that is silent could delay the call, so it is asked only if it is needed.
+        # An owner that is silent could delay the call, so it is asked only if it is needed. So is
+        # an owner whose request has failed, because it may have fallen silent during that request.
+        for (prompt, silent), results in zip(requests, responses, strict=True):
+            silent += compress(prompt, [isinstance(result, Failure) for result in results])
+            results[:] = [result for result in results if not isinstance(result, Failure)]
         lacking = [
             position
             for position, (_, first_index, _) in enumerate(spans)

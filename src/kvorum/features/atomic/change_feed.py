@@ -380,6 +380,8 @@ class ChangeFeeds:
         """Serve a scan of a log from one particular owner, which need not be the leader.
 
         ``owner_rank`` is the owner's position in the partition's list of owners, starting at 1.
+        The scan is refused if that owner falls silent meanwhile, so that the caller can use the
+        responses of the others. A scan from an owner that is already silent waits for it.
         """
         core = self._core
         _, flags, key_length, number, _, _, _, table_id = unpack_get(payload, 0)
@@ -413,4 +415,6 @@ class ChangeFeeds:
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:
             begin_request(client)
-            core.forwarder.forward(client, number, payload, [owner])
+            forwarded = core.forwarder.forward(client, number, payload, [owner])
+            if core.env.prefers(owner):
+                core.forwarder.wait_only_while_preferred(forwarded, owner)

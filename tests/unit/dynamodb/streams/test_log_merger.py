@@ -214,6 +214,22 @@ def test_stream_asks_a_replica_that_has_recovered_while_the_others_were_asked() 
     assert read.start == log_key(0, 10)
 
 
+def test_stream_asks_a_replica_again_if_it_has_failed_and_is_needed() -> None:
+    responses = [encoded(15, 20), encoded(12, 20), Failure("InternalServerError", "no response")]
+    reader = reader_of(responses)
+    send = reader._call.try_send_all
+
+    def recovering(requests: list[Any]) -> Steps[list[Any]]:
+        results = yield from send(requests)
+        if len(requests) == 3:
+            responses[2] = encoded(10, 20)
+        return results
+
+    reader._call.try_send_all = recovering
+    (read,) = read_by(reader, (0, 10, 20))
+    assert read.start == log_key(0, 10)
+
+
 def test_consumer_misses_no_records_when_clock_jumps(
     table: StreamedTable,
 ) -> None:

@@ -4,12 +4,15 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
+from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.environment import begin_request
 from kvorum.protocol.replicas.partition_state import Partition, ReplicaState
+from kvorum.wire.batch_client import OVERDUE
 from kvorum.wire.client_frames import (
     FIRST_SENT_OFFSET,
     FORWARDED,
     REPEATABLE,
+    get_frame,
     get_ok_frame,
     put_frame,
     put_ok_frame,
@@ -104,6 +107,25 @@ def test_request_is_queued_until_the_forwarding_connection_opens() -> None:
     (payload,) = port.take()
     outsider.respond(get_ok_frame(request_number(payload), 0, target, b"", b"", 0, b""))
     outsider.harness.client.found()
+
+
+@pytest.mark.parametrize("only_while_preferred", [False, True])
+def test_get_for_one_member_can_stop_waiting_when_the_member_falls_silent(only_while_preferred):
+    outsider = Outsider()
+    outsider.open(2)
+    harness, forwarder = outsider.harness, outsider.forwarder
+    payload = get_frame(1, 0, DEFAULT_TABLE_ID, outsider.key, b"", 1, 0)[LENGTH_BYTES:]
+    begin_request(harness.client)
+    get = forwarder.forward(harness.client, 1, payload, [2])
+    if only_while_preferred:
+        forwarder.wait_only_while_preferred(get, 2)
+    forwarder.sweep(-1)
+    assert not get.is_finished
+    harness.env.links[2].state = OVERDUE
+    forwarder.sweep(-1)
+    assert get.is_finished == only_while_preferred
+    if only_while_preferred:
+        assert harness.client.refused().code == QUORUM_NOT_MET
 
 
 def test_put_is_refused_after_connections_to_all_owners_fail() -> None:
