@@ -21,13 +21,17 @@ class ReplacedRecords:
         self._keys.setdefault(partition, set()).add(key)
 
     def is_in_doubt(self, partition: int, key: bytes) -> bool:
-        return key in self._keys.get(partition, ()) and self._awaits_owner(partition)
+        return self._awaits_owner(partition) and key in self._keys[partition]
 
     def has_any_in_doubt(self, partition: int, low: bytes, high: bytes) -> bool:
-        keys = self._keys.get(partition, ())
-        return any(low <= key < high for key in keys) and self._awaits_owner(partition)
+        return self._awaits_owner(partition) and any(
+            low <= key < high for key in self._keys[partition]
+        )
 
     def _awaits_owner(self, partition: int) -> bool:
+        """Return whether a partition has keys in doubt. Forget those that have been compared."""
+        if partition not in self._keys:
+            return False
         awaited = self._core.partitions.get(partition).awaited
         if not awaited:
             del self._keys[partition]
