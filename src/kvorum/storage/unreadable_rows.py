@@ -1,14 +1,16 @@
-"""Finds the parts of a table that a damaged engine cannot read, in a store with the table layout.
+"""Finds the parts of a table, or of the hints, that a damaged engine cannot read.
 
-One block of a small table can cover much of the ring. Every scan in ring order over that part then
-fails, although the other tables are intact. The verification of a damaged store therefore masks
-only the unreadable rows of that table (``protocol/health/store_check.py``).
+In the table layout, one block of a small table can cover much of the ring. Every scan in ring order
+over that part then fails, although the other tables are intact. The verification of a damaged store
+therefore masks only the unreadable rows of that table (``protocol/health/store_check.py``).
 """
 
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
-from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.keyspace import BEYOND_HINTS, SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import Engine, EngineDamaged, Ranges
 from kvorum.storage.stored_keys import engine_key_of, table_bound
 
@@ -16,29 +18,51 @@ CHUNK_ROWS: Final = 1024
 POSITION_BYTES: Final = 4  # The search for the end of the damage uses this much of a position.
 POSITIONS: Final = 1 << 8 * POSITION_BYTES
 
+# A scan that takes and returns engine keys of records. Its arguments are those of ``Engine.scan``.
+KeyScan = Callable[[bytes, bytes, int, bool], list[bytes]]
+
 
 def unreadable_ranges(engine: Engine, table: bytes) -> Ranges:
     """Read a whole table, and return the ranges of engine keys in which reads fail."""
+    return _failing_ranges(partial(_table_keys, engine, table))
+
+
+def unreadable_hint_ranges(engine: Engine) -> Ranges:
+    """Read all hints, and return the ranges of their keys in which reads fail."""
+    ranges = _failing_ranges(partial(_hinted_keys, engine))
+    return [(_hint_bound(lo), _hint_bound(hi)) for lo, hi in ranges]
+
+
+def _failing_ranges(scan: KeyScan) -> Ranges:
     ranges: Ranges = []
     at = SPACE_RECORDS
     while at < SPACE_HINTS:
         for limit in (CHUNK_ROWS, 1):
             with suppress(EngineDamaged):
                 while at < SPACE_HINTS:
-                    keys = _keys(engine, table, at, SPACE_HINTS, limit)
+                    keys = scan(at, SPACE_HINTS, limit, False)
                     at = max(keys[-1], at) + b"\0" if keys else SPACE_HINTS
         if at < SPACE_HINTS:
-            end = _end_of_damage(engine, table, at)
+            end = _end_of_damage(scan, at)
             ranges.append((at, end))
             at = end
     return ranges
 
 
-def _keys(
-    engine: Engine, table: bytes, lo: bytes, hi: bytes, limit: int, reverse: bool = False
+def _table_keys(
+    engine: Engine, table: bytes, lo: bytes, hi: bytes, limit: int, reverse: bool
 ) -> list[bytes]:
     rows = engine.scan(table_bound(table, lo), table_bound(table, hi), limit, reverse)
     return [engine_key_of(key) for key, _ in rows]
+
+
+def _hinted_keys(engine: Engine, lo: bytes, hi: bytes, limit: int, reverse: bool) -> list[bytes]:
+    rows = engine.scan(_hint_bound(lo), _hint_bound(hi), limit, reverse)
+    return [SPACE_RECORDS + key[1:] for key, _ in rows]
+
+
+def _hint_bound(bound: bytes) -> bytes:
+    return SPACE_HINTS + bound[1:] if bound < SPACE_HINTS else BEYOND_HINTS
 
 
 def _bound(position: int) -> bytes:
@@ -47,12 +71,12 @@ def _bound(position: int) -> bytes:
     return SPACE_RECORDS + position.to_bytes(POSITION_BYTES, "big")
 
 
-def _end_of_damage(engine: Engine, table: bytes, start: bytes) -> bytes:
-    """Return a key soon after ``start`` from which on a table can be read again."""
+def _end_of_damage(scan: KeyScan, start: bytes) -> bytes:
+    """Return a key soon after ``start`` from which on the scan succeeds again."""
 
     def is_readable(position: int) -> bool:
         try:
-            _keys(engine, table, _bound(position), SPACE_HINTS, 1)
+            scan(_bound(position), SPACE_HINTS, 1, False)
         except EngineDamaged:
             return False
         return True
@@ -67,6 +91,6 @@ def _end_of_damage(engine: Engine, table: bytes, start: bytes) -> bytes:
     # The records of one partition key share a position, and the last ones may be readable.
     end = _bound(good)
     with suppress(EngineDamaged):
-        while (keys := _keys(engine, table, start, end, 1, True)) and start < keys[0] < end:
+        while (keys := scan(start, end, 1, True)) and start < keys[0] < end:
             end = keys[0]
     return end

@@ -39,7 +39,7 @@ from typing import Final
 from zlib import crc32
 
 from kvorum.model.key_hashing import TABLE_ID_BYTES, is_in_record_space, table_id_of
-from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.keyspace import BEYOND_HINTS, SPACE_HINTS, SPACE_RECORDS
 from kvorum.overrides import override
 from kvorum.storage.engine import (
     SCAN_BYTES,
@@ -286,7 +286,8 @@ class WriteBuffer:
         # Called with each key that is quarantined. It must not use the store.
         self.on_quarantine: Callable[[bytes], None] | None = None
         self.damage = ""  # The first damage that was reported, if any.
-        self.has_unreadable_records = False  # Whether damage has made a read of records fail.
+        # Whether damage has made a read of records or hints fail.
+        self.has_unreadable_records = False
         # Whether the engine has returned a wrong result that no checksum of a row has revealed.
         self.was_misled = False
         self._scans_avoid_drops = False  # Whether a dropped range is known to be unreadable.
@@ -731,10 +732,10 @@ class WriteBuffer:
                 self.delete(key)
         self.has_unreadable_records = False
 
-    def on_engine_error(self, error: Exception, key: bytes = SPACE_HINTS) -> None:
+    def on_engine_error(self, error: Exception, key: bytes = BEYOND_HINTS) -> None:
         """Report an error of the engine if it proves damage. A failed read began at ``key``."""
         if isinstance(error, EngineDamaged) and not self.engine.away:
-            if key < SPACE_HINTS and not self.has_unreadable_records:
+            if key < BEYOND_HINTS and not self.has_unreadable_records:
                 self.has_unreadable_records, self.damage = True, ""  # Report it again.
             self.report_damage(str(error))
 

@@ -13,7 +13,7 @@ from kvorum.features.atomic.raft import cross_checks
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.log import raft_state_key
 from kvorum.model.key_hashing import engine_key, table_id_of
-from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
+from kvorum.model.keyspace import KEY_DISK_PROBE, SPACE_HINTS, SPACE_LOG, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.local_get import local_get
@@ -660,3 +660,30 @@ def test_waiting_verifications_of_one_leaf_share_a_scan(lab):
     lab.cluster.sleep(1)
     assert verified == keys
     assert node.env.counters.records_scanned - before < 3 * len(keys)
+
+
+@pytest.mark.parametrize("position", [0, 5, -1])
+def test_node_with_an_unreadable_hint_delivers_the_others_before_it_refills(monkeypatch, position):
+    monkeypatch.setattr(machines, "SUMMARY_LOSS_PERIOD", 1_000)
+    with Cluster(nodes=4) as cluster:
+        machine = cluster._machine("a")
+        cluster.kill("b")
+        cluster.client().table("default").set_many({f"k{n}": b"value" for n in range(100)})
+        for _ in range(3):  # Until the write-ahead log no longer has the hints.
+            cluster.sleep(1.5)
+            machine.process.node.store.delete(KEY_DISK_PROBE)
+            machine.process.node.store.buffer.flush_requested = True
+            machine.process.keep_disk_busy()
+        cluster.sleep(0.1)
+        hints = sorted(key for key in machine.rows if key.startswith(SPACE_HINTS))
+        cluster.kill("a")
+        machine.has_damaged_files = True
+        machine.engine.unreadable.append((hints[position], hints[position] + b"\0"))
+        cluster.start("a")
+        cluster.sleep(1)
+        assert machine.process.node.hints.count == len(hints) - 1
+        counters = machine.process.env.counters
+        cluster.start("b")
+        cluster.sleep(10)
+        assert counters.hints_handed == len(hints) - 1
+        assert "a: sets its files aside" in cluster.trace

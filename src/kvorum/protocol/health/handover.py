@@ -67,7 +67,7 @@ class Handover:
         sessions = [core.anti_entropy.sessions.get(owner) for owner in self._owners]
         if any(session and session.uncompared for session in sessions):
             return False
-        if core.hints.count:
+        if core.hints.count or not core.hints.loaded:
             self.obstacle = "this node must first deliver its hinted writes"
         elif self._needs_review:
             self.obstacle = (

@@ -13,6 +13,8 @@ records of a Merkle leaf that add up to the leaf's hash are therefore right. In 
 - Rows that the engine cannot read are masked, so that the rest of the store can be scanned. In
   the table layout, only the affected table is masked (``storage/unreadable_rows.py``).
 
+Unreadable hints are masked too, because the others could otherwise be neither found nor delivered.
+
 A replica that may have lost a vote or an acknowledged Raft entry, or cannot read its log, does not
 vote until it has caught up, as after a rollback of its disk.
 
@@ -35,7 +37,7 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.storage.engine import EngineDamaged, Rows
 from kvorum.storage.flush import sync_now
 from kvorum.storage.store import Store
-from kvorum.storage.unreadable_rows import unreadable_ranges
+from kvorum.storage.unreadable_rows import unreadable_hint_ranges, unreadable_ranges
 
 CHUNK_ROWS: Final = 1024
 BLOCK_LEAVES: Final = 16  # The number of leaves whose records are in memory at the same time.
@@ -51,6 +53,7 @@ def check_store(core: Core) -> None:
         feature.on_damaged_start()
     buffer = core.store.buffer
     notes_reads, buffer.notes_reads = buffer.notes_reads, False
+    _mask_unreadable_hints(core)
     is_masked = _mask_unreadable_tables(core.store)
     for first in range(0, LEAVES, BLOCK_LEAVES):
         for leaf, rows in _suspect_leaves(core, first, first + BLOCK_LEAVES):
@@ -84,6 +87,13 @@ def _distrust_lost_state(core: Core) -> None:
         feature.on_data_lost(partitions)
     store.end_turn()
     sync_now(store.buffer)  # Opening the store has destroyed the evidence of the loss.
+
+
+def _mask_unreadable_hints(core: Core) -> None:
+    store = core.store
+    for lo, hi in unreadable_hint_ranges(store.buffer.engine):
+        for key, stored in store.buffer.mask_unreadable(lo, hi):
+            store.put(key, stored)
 
 
 def _mask_unreadable_tables(store: Store) -> bytearray:
