@@ -89,6 +89,7 @@ class LivenessChecker:
         # By host and member: since when traffic between the two has been blocked in only one
         # direction.
         self._half_cut: dict[tuple[int, int], int] = {}
+        self._paused: set[int] = set()  # The members that were paused at the last sample.
         # When each member was last seen without a running process.
         self._down_at: dict[int, int] = {}
         # For each member: the last time at which it was seen waiting, during startup, for its peers
@@ -139,6 +140,12 @@ class LivenessChecker:
             if jump_us > world.plan.config.retry_window_ms * 1000:
                 self._jumped_at[member] = now
             self._clock_errors[member] = machine.clock_error
+            if machine.paused:
+                self._paused.add(member)
+            elif member in self._paused:
+                self._paused.remove(member)
+                if any(self._reachable_since[member, other] == NEVER for other in members):
+                    self._failed_at = now  # It could not notice that failure during its pause.
             if machine.process is None:
                 self._down_at[member] = now
             elif (
