@@ -138,6 +138,8 @@ class World:
         self.crowded = False  # Whether any node's write buffer has been full.
         # Whether the faults have been healed, after which no new faults are injected.
         self.healed = False
+        # The time that a workload has skipped by setting all clocks ahead, also for later machines.
+        self.skipped_us = 0
         self.network = Network(self.schedule, plan)
         self.founding = _initial_topology(plan, self.schedule.random_for("topology").randbytes(24))
         self.topologies_seen = {topology_hash(self.founding): self.founding}  # By their hashes.

@@ -101,7 +101,7 @@ class Machine:
         self.is_declared_lost = False  # Whether the member's region has been declared lost.
         self.paused = False
         self.when_resumed: list[Callable[[], None]] = []
-        self._skew = 0
+        self._skew: int = world.skipped_us
         self.clock_error = 0  # A further error, which the peers must correct (``clock_faults.py``).
         self.was_clock_set_back = False
         self.conversion_pace = ConversionPace()

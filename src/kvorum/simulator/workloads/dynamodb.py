@@ -244,6 +244,7 @@ class DynamoWorkload:
         )
 
     async def _set_clocks_ahead(self, sdk: Sdk, skew_us: int) -> None:
+        self._world.skipped_us = skew_us
         for machine in self._world.all_machines.values():
             machine.skew = skew_us
         # A node trusts its new time only when it has probed its peers again.
@@ -296,7 +297,7 @@ class DynamoWorkload:
         history.is_stream_complete = not self._is_trimmed
         world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
         if not is_undisturbed:
-            # A late join can interrupt the updates above, and adds a machine with a correct clock.
+            # A late join can interrupt the updates above.
             await self._set_clocks_ahead(sdk, 4 * CLAIM_ABANDONED_AFTER.us)
         await self._query_indexes(calls)
         await until_done(partial(self._tokens.verify, sdk, self._random, "Query"))
