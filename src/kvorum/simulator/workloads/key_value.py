@@ -382,6 +382,7 @@ class SimulatedClient(SimulatedIoAdapter):
             return self.world.ring
         if (
             request.connection is None
+            or request.in_doubt  # The response may be that of an earlier attempt.
             or self.world.all_machines[request.connection.member].is_declared_lost
         ):
             return None
