@@ -53,6 +53,7 @@ class SimulatedEngine(DurableMemoryEngine):
         self.wrong_rows: dict[bytes, bytes | None] = {}
         self._formerly_wrong: dict[bytes, bytes | None] = {}
         self.unreadable: Ranges = []
+        self._summary_rows: dict[bytes, bytes] = {}  # All that a limited disk has ever held.
         # The previous value of each key, if the plan has a fault that brings such values back.
         self.replaced_rows: dict[bytes, bytes] = {}
         self._keeps_replaced = any(fault.kind == "old_rows" for fault in machine.world.plan.faults)
@@ -138,15 +139,17 @@ class SimulatedEngine(DurableMemoryEngine):
                     self._formerly_wrong[key] = self.wrong_rows.pop(key)
                 if key in self.records:
                     self.replaced_rows[key] = self.records[key]
-        disk, held = self._machine.disk, self.records
+        disk = self._machine.disk
         # Like a real engine, this one writes the new records before it frees the old ones.
-        # The summary is an exception, because it does not scale down with the reserve either.
-        added = (row for row in puts if not (row[0].startswith(KEY_SUMMARY) and row[0] in held))
+        # The summary is an exception, because it does not scale down with the reserve either. Each
+        # of its rows keeps its space, even while the row is deleted.
+        added = (row for row in puts if row[0] not in self._summary_rows)
         if disk.capacity and not disk.check_capacity(_size_of(added)):
             raise EngineFull("No space left on device")
         super().commit(drops, deletes, puts)
         if disk.capacity:
-            disk.engine_bytes = _size_of(self.records.items())
+            self._summary_rows.update(row for row in puts if row[0].startswith(KEY_SUMMARY))
+            disk.engine_bytes = _size_of((self._summary_rows | self.records).items())
 
     @override
     def stats(self) -> EngineStats:
