@@ -754,6 +754,8 @@ class WriteBuffer:
                 del self._quarantine[next(iter(self._quarantine))]
             self._quarantine[key] = None
             self._damaged_keys.append(key)
+            # A window may still have the intact row, which would get back into its Merkle leaf.
+            self.layout.discard_windows()
             if self.on_quarantine is not None:
                 self.on_quarantine(key)
         return QUARANTINED

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum.errors import BadRequest
-from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_RECORDS
+from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_layouts import draw_layouts
 from kvorum.simulator.plans.variations import with_variations
@@ -253,6 +253,19 @@ def test_unreadable_block_of_one_table_costs_no_other_record(cluster, is_convert
     assert_has_values(cluster, "a")
     copies = cluster.client("a").local_get_many("other", list(values()), node="a")
     assert sum(bool(copy.values) for copy in copies) >= RECORDS - 21
+
+
+def test_scan_omits_a_record_that_has_become_corrupt_since_it_was_read_ahead(cluster):
+    machine = cluster._machine("a")
+    disk_store = machine.process.store
+    at = SPACE_RECORDS
+    for _ in range(8):
+        at = disk_store.scan(at, SPACE_HINTS, 1)[0][0] + b"\0"
+    key = disk_store.scan(at, SPACE_HINTS, 1)[0][0]
+    machine.rot(key)
+    assert disk_store.scan(at, SPACE_HINTS, 1)[0][0] == key, "the row was not read ahead"
+    assert disk_store.get(key) == b""
+    assert disk_store.scan(at, SPACE_HINTS, 1)[0][0] > key
 
 
 @pytest.mark.long
