@@ -67,7 +67,10 @@ class Handover:
         sessions = [core.anti_entropy.sessions.get(owner) for owner in self._owners]
         if any(session and session.uncompared for session in sessions):
             return False
-        if core.hints.count or not core.hints.loaded:
+        if core.ring.member(core.me) is None:
+            # With new files, the node would forget that it has left, and would keep running.
+            self.obstacle = "this node is about to leave the cluster"
+        elif core.hints.count or not core.hints.loaded:
             self.obstacle = "this node must first deliver its hinted writes"
         elif self._needs_review:
             self.obstacle = (
