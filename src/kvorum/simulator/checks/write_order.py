@@ -97,7 +97,13 @@ class WriteOrderChecker:
 
     def _must_replace(self, later: Write, earlier: Write) -> bool:
         quorums_overlap = later.table.r + earlier.w > self._world.plan.n
-        return later.read_first and later.client == earlier.client and quorums_overlap
+        is_due = later.read_first and later.client == earlier.client and quorums_overlap
+        return is_due and not self._is_reaped(earlier)
+
+    def _is_reaped(self, write: Write) -> bool:
+        """Return whether reads no longer see a tombstone, although a lagging owner may have it."""
+        reaped = self._world.history.keys[write.key].reaped
+        return any(version.bit & reaped for version in write.versions)
 
     def _why_not_replaced(self, earlier: Write) -> Exemption | None:
         world, plan = self._world, self._world.plan
