@@ -326,6 +326,20 @@ def test_newly_started_owner_coordinates_a_request_if_no_other_owner_is_reachabl
     harness.client.stored()
 
 
+def test_newly_started_owner_tries_a_waiting_get_again_when_it_reaches_a_replica() -> None:
+    harness = OneNode()
+    partition = stop_serving(harness, ReplicaState.VERIFYING)
+    harness.get()
+    harness.node.partitions.open(partition)
+    for _ in range(20):
+        harness.advance(50_000)
+    assert not harness.client.take()
+    assert not harness.node.requests.open
+    harness.env.links[2].open(harness.env.now)
+    harness.node.on_data_open(2)
+    assert harness.node.requests.open
+
+
 def test_forwarded_put_that_was_refused_can_be_retried_with_the_same_id() -> None:
     """A refused put wrote nothing, so a retry with the same id is a first attempt."""
     harness = OneNode().connect()
