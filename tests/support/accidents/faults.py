@@ -45,7 +45,7 @@ class Faults:
         self.touched = defaultdict(set)  # By the key of a row, the nodes on which it is damaged.
         self.unreadable_logs = defaultdict(set)  # The nodes, by the partition of the Raft log.
         self.lost_logs = set()  # The nodes that may have lost any write.
-        # The nodes that were being refilled when another lost writes. They must keep old files.
+        # The nodes that were being refilled when another lost data. They must keep old files.
         self.without_source = set()
         self._worn = set()  # The nodes that have reached their limit of refills.
         self._first_rows, self._first_logs = {}, {}
@@ -153,9 +153,12 @@ class Faults:
         machine.start()
         plan.faults = faults
 
-    def _lose_writes(self, machine, damage):
+    def _note_lost_source(self):
         machines = self._world.machines.values()
         self.without_source |= {one.member for one in machines if _is_refilling(one)}
+
+    def _lose_writes(self, machine, damage):
+        self._note_lost_source()
         machine.kill()
         self.lost_logs.add(machine.member)
         self.forgetful.add(machine.member)
@@ -198,6 +201,7 @@ class Faults:
             # A deleted row comes back where reads look, which need not be the conversion's target.
             place = key if process.store.buffer.layout.placement.has_ring_rows else place
         self.touched[key].add(machine.member)
+        self._note_lost_source()
         machine.has_damaged_files = True
         if kind == "unreadable change":
             self.unreadable_logs[int.from_bytes(key[1:3], "big")].add(machine.member)
