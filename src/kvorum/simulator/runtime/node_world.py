@@ -28,6 +28,7 @@ class NodeWorld(ClientWorld, Reporter, Protocol):
     observer: SimulationObserver
     all_machines: "dict[int, Machine]"
     points_open: bool
+    skipped_us: int
     exemptions: ExemptionLog
 
     @property
