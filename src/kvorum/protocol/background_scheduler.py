@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 from kvorum.protocol.background_share import (
     FULL_SHARE,
     INTERVAL_US,
+    WINDOW_US,
     Control,
     Interval,
     Limits,
@@ -110,7 +111,6 @@ class _Totals(NamedTuple):
     busy_us: int
     cpu_us: int
     used_us: int
-    requests: int
     bulk_puts: int
 
 
@@ -136,8 +136,9 @@ class BackgroundScheduler:
         self._charged = 0
         # The 99th percentile of the request latency in the last window, or -1 without requests.
         self.p99 = -1
-        self._interval_start = _Totals(shared.env.now, 0, 0, 0, 0, 0)
+        self._interval_start = _Totals(shared.env.now, 0, 0, 0, 0)
         self._window_start = self._interval_start
+        self._started_at = shared.env.now
 
     def wake(self, task: Task) -> None:
         """Schedule a task that has work to do."""
@@ -294,17 +295,13 @@ class BackgroundScheduler:
         cpu_us = self._shared.env.cpu_time()
         return cpu_us if cpu_us >= 0 else self._shared.env.busy_us
 
-    def _requests(self) -> int:
-        """Return a number that changes with each request that this node coordinates or serves."""
-        env = self._shared.env
-        counters = env.counters
-        as_replica = counters.replica_gets + counters.replica_puts + counters.hints_taken
-        return as_replica - env.bulk_puts + len(env.latencies)
+    def _quiet_us(self, now: int) -> int:
+        """Return the time since the last request. A node that has just started expects requests."""
+        return now - max(self._shared.env.last_request_at, self._started_at)
 
     def _totals(self) -> _Totals:
         env = self._shared.env
-        requests = self._requests()
-        return _Totals(env.now, env.busy_us, self._cpu_us(), self.used, requests, env.bulk_puts)
+        return _Totals(env.now, env.busy_us, self._cpu_us(), self.used, env.bulk_puts)
 
     def _update_share(self, now: int) -> None:
         start = self._interval_start
@@ -317,12 +314,12 @@ class BackgroundScheduler:
                 busy=(end.busy_us - start.busy_us) * FULL_SHARE // elapsed_us,
                 running=(end.cpu_us - start.cpu_us) * FULL_SHARE // elapsed_us,
                 used=(end.used_us - start.used_us) * FULL_SHARE // elapsed_us,
-                has_requests=end.requests != start.requests,
+                quiet_us=self._quiet_us(now),
                 is_moving=self.is_moving,
             )
             self._control = after_interval(self._limits, self._control, interval)
-            self._interval_start = self._totals()  # The end of a window removes its latencies.
-        elif self._has_idle_share and self._requests() != start.requests:
+            self._interval_start = end
+        elif self._has_idle_share and self._quiet_us(now) < WINDOW_US:
             self._control = after_first_request(self._control)
             self._budget_us = min(self._budget_us, STEP_UNITS_MAX)
 

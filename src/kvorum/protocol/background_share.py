@@ -64,7 +64,6 @@ class Control(NamedTuple):
     latency_share: int  # The largest share that the latency of requests allows.
     # Whether the share is the minimum of a move, which the work must get even in long iterations.
     is_guaranteed: bool = False
-    quiet_us: int = 0  # The time since the last request.
     # When a larger share would last have been used, or -1. See ``bottleneck_of``.
     limited_at: int = -1
     # The 90th percentile of the last window with hardly any background work, or 0 if it is unknown.
@@ -80,7 +79,7 @@ class Interval(NamedTuple):
     busy: int  # The event loop's iterations, including their waits for a core.
     running: int  # The same without the waits.
     used: int  # The background work.
-    has_requests: bool
+    quiet_us: int  # The time since the last request, which may precede the interval.
     is_moving: bool
 
 
@@ -99,11 +98,10 @@ def is_window_complete(elapsed_us: int, samples: int) -> bool:
 
 def after_interval(limits: Limits, control: Control, interval: Interval) -> Control:
     """Set the share to the time that requests have left free."""
-    quiet_us = 0 if interval.has_requests else control.quiet_us + interval.elapsed_us
     # The wait for a core does not count here, because the move itself may have caused it.
     is_saturated = 2 * (interval.running - interval.used) > FULL_SHARE
     minimum = limits.moving if interval.is_moving and is_saturated else limits.minimum
-    if quiet_us >= WINDOW_US:
+    if interval.quiet_us >= WINDOW_US:
         share = limits.idle
     elif interval.elapsed_us > 2 * WINDOW_US:
         share = minimum  # New work begins, and its effect on requests is unknown.
@@ -115,7 +113,6 @@ def after_interval(limits: Limits, control: Control, interval: Interval) -> Cont
     return control._replace(
         share=share,
         is_guaranteed=share == minimum > limits.minimum,
-        quiet_us=quiet_us,
         limited_at=interval.now if was_limited else control.limited_at,
     )
 

@@ -198,6 +198,8 @@ class Environment(ABC):
         # The latencies of recently completed requests, in microseconds.
         self.latencies: list[int] = []
         self.last_sample_began = -1  # When the last request in ``latencies`` began.
+        # When this node last coordinated or served a request, or -1. Bulk transfers do not count.
+        self.last_request_at = -1
         # Records longer than this many bytes are sent over a separate connection, so that they do
         # not delay small ones.
         self.large_bytes = config.large_bytes
@@ -398,6 +400,7 @@ def record_latency(env: Environment, took: int) -> None:
     Requests that began together count once. The later puts of a batch wait for the earlier ones,
     and a single batch would otherwise outweigh all other samples.
     """
+    env.last_request_at = env.now
     began = env.now - took
     if began == env.last_sample_began:
         return

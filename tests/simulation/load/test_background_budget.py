@@ -120,9 +120,6 @@ class LoadedCluster:
         for process in self.world.running:
             # Start as if the cluster had been idle for a long time.
             process.env.latencies.clear()
-            background = process.node.background
-            start = background._interval_start
-            background._interval_start = start._replace(requests=background._requests())
 
     def _work(self, kind: str, key: int) -> None:
         self._sent += 1
@@ -303,3 +300,13 @@ def test_empty_node_recovers_its_data_even_on_a_busy_machine() -> None:
     cluster.replace_disk(LOST)
     cluster.until_caught_up(LOST, 20 * SECOND)
     assert cluster.p99(0, cluster.now) > cluster.limit
+
+
+@pytest.mark.parametrize(("kind", "nodes"), [("blind", 3), ("get", 2)])
+def test_request_ends_the_idle_time_of_its_coordinator_and_replicas(kind: str, nodes: int):
+    cluster = LoadedCluster(10, RATE)
+    began = cluster.now
+    cluster._work(kind, 1)
+    cluster.run(SECOND)
+    quiet_us = [process.env.now - process.env.last_request_at for process in cluster.world.running]
+    assert sum(us <= cluster.now - began for us in quiet_us) >= nodes

@@ -58,6 +58,11 @@ class SchedulerScenario:
         self.background = BackgroundScheduler(core)
         self.slices: list[int] = []  # The units spent in each event loop iteration.
 
+    def record(self, *latencies: int) -> None:
+        """Record requests that complete now."""
+        self.env.latencies += latencies
+        self.env.last_request_at = self.env.now
+
     def run(self, duration: int, latency: int = -1, load: int = 0, slowdown: int = 1) -> None:
         """Advance the clock, recording a client request with ``latency`` every millisecond.
 
@@ -66,7 +71,7 @@ class SchedulerScenario:
         end = self.env.now + duration
         while self.env.now < end:
             if latency >= 0:
-                self.env.latencies.append(latency)
+                self.record(latency)
             self.env.now += 1_000
             before = self.background.spent
             self.timers.fire(self.env.now)
@@ -112,15 +117,19 @@ def test_share_of_a_node_without_requests_can_be_limited(percent: int, share: in
     assert 0.8 * share < sum(scenario.slices) * FULL_SHARE / SECOND < 1.01 * share
 
 
-@pytest.mark.parametrize("counter", ["", "replica_gets", "replica_puts", "hints_taken"])
-def test_first_request_ends_the_idle_share_at_once(counter: str):
-    """An empty ``counter`` stands for a request that this node coordinates."""
+def test_work_that_begins_long_after_the_last_request_gets_the_idle_share_at_once():
+    scenario = SchedulerScenario()
+    scenario.run(SECOND, LOW_LATENCY_US)
+    scenario.run(HALF_SECOND)
+    scenario.background.wake(FixedWork(10**12, step_cost=100))
+    scenario.run(10_000)
+    assert scenario.slices == [IDLE_STEP_UNITS_MAX] * 10
+
+
+def test_first_request_ends_the_idle_share_at_once():
     scenario = busy_without_requests()
     assert scenario.background.share == FULL_SHARE
-    if counter:
-        setattr(scenario.env.counters, counter, 1)
-    else:
-        scenario.env.latencies.append(LOW_LATENCY_US)
+    scenario.record(LOW_LATENCY_US)
     scenario.run(HALF_SECOND // 2)
     assert scenario.background.share == MAX_SHARE
     assert max(scenario.slices) < 2 * STEP_UNITS_MAX
@@ -339,7 +348,7 @@ def test_move_gets_its_share_if_requests_use_the_core(monkeypatch, running_perce
     def share_when_saturated() -> float:
         before = scenario.background.spent
         for _ in range(1000):
-            scenario.env.latencies += [10 * LATENCY_LIMIT_US] * 10
+            scenario.record(*[10 * LATENCY_LIMIT_US] * 10)
             scenario.env.now += 15_000
             scenario.env.busy_us += 15_000
             scenario.timers.fire(scenario.env.now)
@@ -370,7 +379,7 @@ def test_task_with_deadlines_gets_its_share_if_requests_make_iterations_long(
     scenario.background.wake(expiry)
     scenario.background.wake(other)
     for _ in range(500):
-        env.latencies.append(LOW_LATENCY_US)
+        scenario.record(LOW_LATENCY_US)
         env.now += 20_000
         env.busy_us += requests_us
         scenario.timers.fire(env.now)
@@ -525,7 +534,7 @@ def test_only_urgent_work_in_long_iterations_has_longer_steps_and_they_are_bound
     env.cpu_time = lambda: task.cpu_us + env.busy_us
     task.has_deadlines, background.is_moving = has_deadlines, is_moving
     for _ in range(100):
-        env.latencies.append(LOW_LATENCY_US)
+        task.scenario.record(LOW_LATENCY_US)
         env.now += iteration_us
         env.busy_us += iteration_us
         before = task.cpu_us

@@ -20,9 +20,9 @@ from kvorum.wire.messages import Bottleneck
 MS = 1_000
 SECOND = 1_000_000
 LIMITS = Limits(minimum=50, moving=300, maximum=400, idle=FULL_SHARE, p90_target_us=5 * MS)
-LIGHT_LOAD = Interval(9 * SECOND, 100 * MS, 100, 100, used=0, has_requests=True, is_moving=False)
+LIGHT_LOAD = Interval(9 * SECOND, 100 * MS, 100, 100, used=0, quiet_us=0, is_moving=False)
 SATURATED = {"busy": 1000, "running": 1000, "used": 50}
-NO_REQUESTS = {"has_requests": False}
+NO_REQUESTS = {"quiet_us": SECOND}
 
 
 @pytest.mark.parametrize(
@@ -51,9 +51,9 @@ def test_limits_are_ordered_whatever_the_settings(percents, shares):
         pytest.param(Control(50, 400), SATURATED, 50, id="stops at the minimum"),
         pytest.param(Control(400, 400), {"elapsed_us": 2 * SECOND}, 50, id="new work"),
         pytest.param(Control(400, 400), {"elapsed_us": SECOND}, 400, id="short pause"),
-        pytest.param(Control(50, 50, quiet_us=399 * MS), NO_REQUESTS, 50, id="not idle yet"),
-        pytest.param(Control(50, 50, quiet_us=400 * MS), NO_REQUESTS, 1000, id="idle"),
-        pytest.param(Control(1000, 90, quiet_us=SECOND), {}, 90, id="no longer idle"),
+        pytest.param(Control(50, 50), {"quiet_us": 499 * MS}, 50, id="not idle yet"),
+        pytest.param(Control(50, 50), {"quiet_us": 500 * MS}, 1000, id="idle"),
+        pytest.param(Control(1000, 90), {}, 90, id="no longer idle"),
     ],
 )
 def test_share_is_the_time_that_requests_leave_free(before, measured, share):
@@ -145,7 +145,7 @@ def test_window_waits_for_enough_samples(elapsed_ms, samples, is_complete):
         (Control(400, 400), {"used": 200}, 2_000, None),
         (Control(100, 100), {"used": 100}, 0, Bottleneck.LOAD),
         (Control(200, 400), {"busy": 900}, 0, Bottleneck.LOAD),
-        (Control(1000, 400, quiet_us=SECOND), NO_REQUESTS | {"used": 900}, 0, Bottleneck.CPU),
+        (Control(1000, 400), NO_REQUESTS | {"used": 900}, 0, Bottleneck.CPU),
     ],
 )
 def test_bottleneck_is_reported_if_the_work_could_use_more(before, measured, later_ms, bottleneck):

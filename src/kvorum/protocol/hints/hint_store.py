@@ -251,6 +251,7 @@ class Hints:
             )
             return OVERLOADED
         shared.env.counters.hints_taken += 1
+        shared.env.last_request_at = shared.env.now
         if encoded != stored:
             self._write(key, hint.owners, hint.created, encoded)
             shared.env.faults.crash("hint.before_ack")
@@ -291,6 +292,7 @@ class Hints:
             created = min(created, existing.created)
         shared.env.counters.fallback_puts += 1
         shared.env.counters.hints_taken += 1
+        shared.env.last_request_at = shared.env.now
         self._write(key, owners, created, Hint(w, disks, created, owners, version.copy).encode())
         return version
 

@@ -198,6 +198,7 @@ class ReplicaHandler(BatchHandler):
             successor = plain_successor(stored, copy) or longer_successor(stored, copy)
             if successor is not None:
                 counters.replica_puts += 1
+                self._env.last_request_at = self._env.now
                 self._records.write(key, stored, successor)
                 return OK
         try:
@@ -216,6 +217,7 @@ class ReplicaHandler(BatchHandler):
         if is_damaged(stored) and self._is_engine_unavailable():
             return self._refuse(key, generation, epoch)
         counters.replica_puts += 1
+        self._env.last_request_at = self._env.now
         self._merger.merge_in(key, stored, copy, offset)
         return OK
 
@@ -481,6 +483,7 @@ class ReplicaHandler(BatchHandler):
         large records.
         """
         self._env.counters.replica_gets += 1
+        self._env.last_request_at = self._env.now
         partition = partition_of_key(key, self._shift)
         forbidden = self._forbidden[partition]
         if self._epochs[partition] > epoch or forbidden & READ:
@@ -549,6 +552,7 @@ class ReplicaHandler(BatchHandler):
             self.payload = str(error).encode()
             return RECORD_DAMAGED
         self._env.counters.replica_gets += 1
+        self._env.last_request_at = self._env.now
         if is_equal(answer, key, query.end):
             return OK
         payload = encode_chunk_message(answer)

@@ -38,6 +38,11 @@ def test_status_summarizes_the_pending_hints_for_each_peer() -> None:
     assert response.counters["hints_taken"] == 1
 
 
+def test_hint_ends_the_idle_time_of_a_fallback_node() -> None:
+    cluster, _, _, fallback = cluster_with_hint()
+    assert cluster[fallback].env.last_request_at == cluster[fallback].env.now
+
+
 def test_explain_shows_where_a_hint_is_stored_and_for_which_owner() -> None:
     cluster, coordinator, stopped, fallback = cluster_with_hint()
     cluster.advance(2_000_000)
