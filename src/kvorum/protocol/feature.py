@@ -74,7 +74,14 @@ class Feature:
     # Connection events.
 
     def on_connected(self, member: int) -> None:
-        """Called when a control connection to a member has been established."""
+        """Called when this node's control connection to a member has been established."""
+
+    def on_accepted(self, member: int) -> None:
+        """Called when a member's control connection to this node has been established.
+
+        This precedes the messages that the member sends in its ``on_connected``. They can arrive
+        before or after this node's own ``on_connected``, which concerns another connection.
+        """
 
     def on_disconnected(self, member: int) -> None:
         """Called when the data connection to a member has been closed."""

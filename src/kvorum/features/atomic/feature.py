@@ -162,6 +162,10 @@ class AtomicTables(Feature):
         self.groups.on_connected(member)
 
     @override
+    def on_accepted(self, member: int) -> None:
+        self.groups.on_accepted(member)
+
+    @override
     def on_table(self, settings: TableSettings) -> None:
         if settings.dropped:
             self.requests.fences.of_node.on_dropped(settings.id)

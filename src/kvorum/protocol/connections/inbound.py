@@ -539,8 +539,7 @@ class InboundSession(ConnectionSession):
             self._role = _CONTROL
             assert hello.start is not None
             handshakes.on_control_open(hello.member, hello.start)
-            self.node.anti_entropy.on_control_reconnected(hello.member)
-            self.node.queries.on_member_reconnected(hello.member)
+            self.node.on_control_accepted(hello.member)
         else:
             assert hello.role in (ROLE_DATA, ROLE_LARGE)
             self._role = _BATCHES

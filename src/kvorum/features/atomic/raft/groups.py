@@ -473,12 +473,13 @@ class RaftGroups:
 
     # Changes to connections, disks and the topology.
 
+    def on_accepted(self, member: int) -> None:
+        """Forget which logs a member has reported, because its new connection brings a report."""
+        for members in self._remote_logs.values():
+            members.pop(member, None)
+
     def on_connected(self, member: int) -> None:
         """Send the terms of all logs to a newly connected member, which may have a new disk."""
-        for members in self._remote_logs.values():
-            # Forget which Raft logs the member has reported, because the member will send a new
-            # report on the new connection.
-            members.pop(member, None)
         logs = self.logs
         terms = [
             (partition, logs[partition].term if partition in logs else term)

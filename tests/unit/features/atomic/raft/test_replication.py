@@ -365,8 +365,11 @@ def test_new_owner_is_not_ready_while_it_lacks_an_existing_raft_log() -> None:
     assert groups.is_ready(partition)
     harness.node.on_control(owner, RaftTerms([(partition, 7 << 16 | owner)]))
     assert not groups.is_ready(partition)
+    # The owner reports its logs only on its own connection, and would not repeat them now.
+    harness.node.on_control_open(owner)
+    assert not groups.is_ready(partition)
     # The owner may have a new disk now, so its earlier report no longer counts.
-    groups.on_connected(owner)
+    harness.node.on_control_accepted(owner)
     assert groups.is_ready(partition)
 
 
