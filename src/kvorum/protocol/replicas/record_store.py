@@ -360,6 +360,8 @@ class RecordStore:
         due, wall, missing = self.due, self._clocks.wall, 0
         if due.rebuild_at is not None or not wall or not self._store.writable:
             return 0
+        if wall < due.latest_wall:
+            return 0  # The clock was just set back, and ``due_work.py`` has yet to notice.
         for key, stored in records:
             if not self._may_need_work(record_head(stored), stored):
                 continue

@@ -207,6 +207,17 @@ def test_sibling_expires_again_after_the_clock_was_set_back() -> None:
         harness.env.wall -= 6 * SECOND
 
 
+def test_scrub_reports_no_missing_row_just_after_the_clock_was_set_back() -> None:
+    harness = node_with_expiring_value()
+    harness.put(value=b"a sibling that stays")
+    run(harness, 6)
+    harness.env.wall -= 6 * SECOND
+    records = harness.node.records
+    assert records.restore_missing_rows([(harness.key(), records.get(harness.key()))]) == 0
+    run(harness, 1)
+    assert len(row_positions(harness)) == 1
+
+
 def test_rows_are_removed_with_their_record_or_partition() -> None:
     harness = node_with_expiring_value()
     harness.put(sort_key=b"other", ttl=SECOND)
