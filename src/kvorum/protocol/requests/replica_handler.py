@@ -165,6 +165,11 @@ class ReplicaHandler(BatchHandler):
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
             self._refusal = RETRY_LATER
 
+    def _check_room(self) -> None:
+        """Check again before each write if the disk is so full that the batch may not fit."""
+        if self._space.meter.has_shrunk_buffer and self._refusal is None:
+            self.begin()
+
     @override
     def position(self) -> int:
         """Return the write-ahead log position that must be on disk before this batch is durable.
@@ -179,8 +184,7 @@ class ReplicaHandler(BatchHandler):
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Store or merge a record, and return the response status."""
         partition = partition_of_key(key, self._shift)
-        if self._space.meter.has_shrunk_buffer and self._refusal is None:
-            self.begin()  # The rest of a large batch may not fit.
+        self._check_room()
         if (
             self._refusal is not None
             or not is_in_record_space(key)
@@ -247,8 +251,7 @@ class ReplicaHandler(BatchHandler):
         key range, they are stored without merging.
         """
         rows = unpack_run(body)
-        if self._space.meter.has_shrunk_buffer and self._refusal is None:
-            self.begin()
+        self._check_room()
         status = self._check_run(rows, epoch, generation)
         if status != OK:
             return status
@@ -331,6 +334,7 @@ class ReplicaHandler(BatchHandler):
     def on_hint(self, key: bytes, body: bytes, epoch: int, generation: int) -> int:
         """Store a hint for an unavailable owner, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
+        self._check_room()
         if (
             self._refusal is not None
             or not is_in_record_space(key)
@@ -354,6 +358,7 @@ class ReplicaHandler(BatchHandler):
         """Pass Raft log entries to the partition's Raft group, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
         self.payload = b""
+        self._check_room()
         if self._refusal is RETRY_LATER:
             return LATER
         if self._refusal:
