@@ -136,8 +136,10 @@ class SimulatedEngine(DurableMemoryEngine):
             dropped = [key for lo, hi in drops for key in self.wrong_rows if lo <= key < hi]
             for key in (*dropped, *deletes, *dict(puts)):
                 if key in self.wrong_rows:
+                    # A hidden row never comes back. The node has not seen it being replaced, so
+                    # the two faults would cancel out in the Merkle tree, and no scrub could tell.
                     self._formerly_wrong[key] = self.wrong_rows.pop(key)
-                if key in self.records:
+                elif key in self.records:
                     self.replaced_rows[key] = self.records[key]
         disk = self._machine.disk
         # Like a real engine, this one writes the new records before it frees the old ones.
