@@ -576,6 +576,13 @@ class Link:
         self.wait(handler, now)
         return True
 
+    def connect_across_regions(self, handler: ReplyHandler, now: int) -> bool:
+        """Like ``connect_on_demand``, but allow for the two slow round trips of a new connection.
+
+        Each may take as long as a response does before its peer counts as down.
+        """
+        return self.connect_on_demand(handler, now + 2 * UNRESPONSIVE_AFTER.us - PEER_WAIT.us)
+
     def request_connection(self) -> None:
         """Ask the event loop to connect to a peer that has no permanent connection.
 
@@ -786,7 +793,9 @@ class Link:
         """
         for batch in self.in_flight:
             batch.sent_at = min(batch.sent_at + pause_us, now)
-        self.waiters = deque([(min(at + pause_us, now), handler) for at, handler in self.waiters])
+        self.waiters = deque(
+            [(max(min(at + pause_us, now), at), handler) for at, handler in self.waiters]
+        )
 
     def _check_waiters(self, now: int) -> None:
         """Notify the waiting handlers if the peer is back or their wait has timed out."""

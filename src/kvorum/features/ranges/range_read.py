@@ -354,7 +354,9 @@ class RangeChunkCoordinator(RestartableRead):
         large_link = self.env.large_links[link.peer]
         if large_link.state == RESPONSIVE:
             link = large_link
-        return link.connect_on_demand(handler, self.env.now) or link.send_op(
+        elif large_link.on_demand and not large_link.connected:
+            large_link.request_connection()  # Open it meanwhile, in case the read is redirected.
+        return link.connect_across_regions(handler, self.env.now) or link.send_op(
             pack_range(self._first, self._encoded_query, epoch, self.generation), handler
         )
 

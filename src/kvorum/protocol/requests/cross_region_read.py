@@ -73,7 +73,7 @@ class RemoteRegionRead(ReplyHandler):
         if status == USE_LARGE_CONNECTION and owner is not None and owner.member == peer:
             self.get.on_remote_record_large()
             link = owner.large_link
-            if link.connect_on_demand(self, self.get.env.now):
+            if link.connect_across_regions(self, self.get.env.now):
                 return
             if self.get.send_remote_read(link, self._epoch, self):
                 return
