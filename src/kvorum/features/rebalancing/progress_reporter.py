@@ -4,7 +4,8 @@ A future owner is ready when it has run anti-entropy with all current owners. A 
 "keeper" in the topology) was assigned to the partition before, so it may have the only replica of
 an acknowledged write. It has *drained* the partition when, under the current assignment,
 
-- it has run anti-entropy with every owner, in runs that began under this assignment;
+- it has run anti-entropy with every owner, in runs that began under this assignment and in which
+  the owner accepted every record;
 - it has no hints for the partition left, and coordinates no put for it;
 - the owners have its features' state, such as the stored changes of atomic tables; and
 - every owner has synced to disk everything that it had received by then.

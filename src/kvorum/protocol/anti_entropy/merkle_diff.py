@@ -33,7 +33,8 @@ to repair. It then compares the leaves again instead of listing their keys.
 **Thorough diffs.** A diff that is needed for catching up, or for verifying the replication lag,
 skips the second comparison. A partition that a diff could not compare completely is *uncertain*. A
 diff visits the partitions in order, so each one counts as synced as soon as the diff has passed it,
-even if the diff fails later.
+even if the diff fails later. On a former owner, a partition is also uncertain if the peer has not
+accepted one of its records.
 """
 
 import struct
@@ -58,7 +59,7 @@ from kvorum.protocol.background_scheduler import (
     BackgroundScheduler,
 )
 from kvorum.protocol.background_share import FULL_SHARE
-from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -166,6 +167,10 @@ class ReplicaReader:
     def is_paused(self, leaf: int) -> bool:
         """Return whether this node has no room to fetch the records of a leaf's partition."""
         return self.shared.space.pauses(self.partition_of(leaf))
+
+    def is_draining(self, leaf: int) -> bool:
+        """Return whether this node is handing over a leaf's partition as its former owner."""
+        return self.partitions.get(self.partition_of(leaf)).role == ReplicaRole.DRAINING
 
     def can_compare(self, spans: list[tuple[int, int]]) -> bool:
         """Return whether all partitions that these leaf ranges touch can be compared now."""
@@ -802,6 +807,7 @@ class MerkleDiff:
         # The peer would take many single records for requests, and slow down its own repair.
         in_runs = in_runs or BULK_RECORDS_MIN.is_reached_by(2 * len(response.wanted))
         batch = reader.new_batch(self.member, in_runs)
+        leaves = [*map(leaf_of, wanted)]
         while wanted:
             cost = sent = 0
             while sent < len(wanted) and (not sent or cost < self._allowance):
@@ -818,6 +824,10 @@ class MerkleDiff:
             yield cost
         self.repaired += batch.sent
         self.undelivered += batch.failed
+        if batch.failed:
+            # A former owner discards its records after the sync, so the peer must have them all.
+            for leaf in filter(reader.is_draining, leaves):
+                self._mark_uncertain(leaf)
 
     def _on_batch_done(self) -> None:
         """Resume the diff after the peer has responded to every record in the repair batch."""
