@@ -11,7 +11,9 @@ an acknowledged write. It has *drained* the partition when, under the current as
 - every owner has synced to disk everything that it had received by then.
 
 To establish the last point, the node sends each owner one record that the owner already has, and
-waits for the durable ack. That ack covers the owner's whole write-ahead log up to that record.
+waits for the durable ack. That ack covers the owner's whole write-ahead log up to that record. It
+says nothing about records that the owner has lost in a crash, so anti-entropy is repeated after
+each new connection to an owner (``catch_up.py``).
 
 A node reports periodically, and as soon as it has no anti-entropy left to wait for.
 """

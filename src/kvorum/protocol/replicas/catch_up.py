@@ -154,6 +154,17 @@ class CatchUp:
         partition.lost_at = self.losses
         self._partitions.require_sync(partition, members)
 
+    def on_data_open(self, member: int) -> None:
+        """Repeat the handovers to an owner, which may have lost their records in a crash.
+
+        The owner's confirmation that everything is on its disk covers only its present process.
+        """
+        partitions = self._partitions
+        for partition in map(partitions.get, partitions.ring.unsettled()):
+            is_synced = member in partition.owners and member not in partition.unsynced_owners
+            if partition.role == ReplicaRole.DRAINING and is_synced:
+                self.require_sync_with(partition.number, (*partition.unsynced_owners, member))
+
     @property
     def count(self) -> int:
         """The number of partitions that are catching up."""

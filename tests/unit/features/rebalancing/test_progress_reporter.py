@@ -64,6 +64,8 @@ def test_drain_confirmation_is_retried_after_an_owner_disconnects(lost: bool) ->
     assert draining.is_drained() is not lost
     if lost:
         cluster.join(2, 5)
+        assert draining.partition.unsynced_owners == (5,)
+        cluster.advance(3 * SECOND)
         assert not draining.is_drained()
         cluster.sync()
         assert draining.is_drained()
