@@ -418,6 +418,14 @@ class ConnectionPool(ABC):
             if not connection.probed_at:
                 self._probe(connection)
 
+    def _note_timeout(self, request: Request[Any], connection: NodeConnection, now: int) -> None:
+        self._note_silence(request, connection, now)
+        if connection.is_idle(now) and not connection.silent_since:
+            # The node has responded to later requests, but has been silent since then.
+            connection.silent_since = now
+            if not connection.probed_at:
+                self._probe(connection)
+
     def _check_silent_connection(self, connection: NodeConnection, now: int) -> None:
         """Open a spare connection to a node that has not responded to a liveness probe.
 

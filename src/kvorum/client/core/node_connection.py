@@ -150,8 +150,8 @@ class NodeConnection:
         # When the client sent the first request since it last received anything from the node, or 0
         # if it has sent no request since then.
         self.awaiting_since = 0
-        # The send time of an overdue request, if the node has sent nothing since that time.
-        # Otherwise 0.
+        # The send time or the deadline of an overdue request, if the node has sent nothing since
+        # that time. Otherwise 0.
         self.silent_since = 0
         # When the node last refused a request because it could not reach a quorum.
         self.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US

@@ -1020,7 +1020,7 @@ class ClientSession(PendingRequests):
                 f"{seconds:g} s; raise timeout_seconds, or transfer less data at once"
             )
         elif connection is not None:
-            self._note_silence(request, connection, self.io.now)
+            self._note_timeout(request, connection, self.io.now)
             text = f"no answer from {connection.address} within {seconds:g} s"
             if request.failures.late_refusal and not request.is_write:
                 # Report the last refusal that arrived late, and do not blame the last node that was

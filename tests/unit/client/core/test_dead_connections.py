@@ -54,6 +54,20 @@ def test_put_that_was_never_sent_can_safely_go_to_a_restarted_node(
     assert put.outcome()
 
 
+def test_timeout_marks_a_node_that_fell_silent_after_it_responded_to_a_later_request(
+    alone: ScriptedIoAdapter,
+) -> None:
+    unanswered = alone.put(b"first")
+    alone.put(b"second")
+    alone.pass_time(1_000)
+    connection = unanswered.connection
+    alone.confirm(1, alone.asked(1)[-1])
+    alone.pass_time(unanswered.deadline - alone.now)
+    assert unanswered.done
+    assert connection.is_overdue(alone.now)
+    assert [type(question) for question in alone.questions(1)] == [WaitQuery]
+
+
 def test_in_flight_put_is_resent_with_the_same_id_on_a_new_connection(
     alone: ScriptedIoAdapter,
 ) -> None:
