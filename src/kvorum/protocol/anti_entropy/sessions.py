@@ -570,6 +570,10 @@ class AntiEntropy(Task):
         # shared records). In that case the peer starts the diff itself.
         if not theirs.wants_digest:
             self._begin_diff(session)
+        elif not session.is_remote and self._catch_up.waits_for(session.member):
+            # Only this node's own diff counts for catching up. Ask again soon, because the peer
+            # cannot have responded to an earlier request if its connection has only just opened.
+            session.timer.start_within(EARLY_ROUND_DELAY.us)
 
     def _completeness_report(self, session: AntiEntropySession) -> CompleteReplicas:
         """Return a report of the partitions for which this node has all records."""
