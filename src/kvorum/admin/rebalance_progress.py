@@ -207,6 +207,8 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limited_by: str  # The bottleneck of the transfers, if it is known.
     # Unreachable owners of moving partitions. A move waits for them until ``replace_after_s``.
     unreachable_owners: tuple[str, ...]
+    # Current and future owners of moving partitions that refuse writes, such as with a full disk.
+    unwritable: tuple[str, ...]
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
@@ -262,7 +264,20 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
             for member in topology.members
             if member.id in sources and member.id in unreachable and member.state != "lost"
         ),
+        _unwritable_owners(topology, statuses),
     )
+
+
+def _unwritable_owners(topology: Topology, statuses: Statuses) -> tuple[str, ...]:
+    """Return the members that hold up a move, because each step needs a sync of their disks."""
+    needed = {
+        member
+        for entry in topology.partitions
+        if entry.next_owners or entry.last_owners or entry.keepers
+        for member in (*entry.owners, *entry.next_owners)
+    }
+    answers = answers_in(statuses).items()
+    return tuple(name for name, one in answers if one.member in needed and not one.writable)
 
 
 def moves_text(moves: Moves) -> str:
@@ -283,6 +298,8 @@ def moves_text(moves: Moves) -> str:
             "verifying that the new owners have all data "
             f"({counted(moves.kept, 'partition replica')} left)"
         )
+    if moves.unwritable and not moves.coming:
+        parts.append(_unwritable_text(moves))
     if moves.missing:
         text = f"{counted(moves.missing, 'partition replica')} unreachable or catching up"
         if (moves.receiving or moves.stalled) and not moves.coming:
@@ -297,6 +314,8 @@ def _outlook_text(moves: Moves) -> str:
         return f"waiting until you start or force-remove {', '.join(moves.irreplaceable)}"
     if moves.paused:
         return f"waiting for disk space on {', '.join(moves.paused)}"
+    if moves.unwritable and moves.coming and not moves.receiving:
+        return _unwritable_text(moves)
     if moves.unreachable_owners and not moves.receiving:
         owners = ", ".join(moves.unreachable_owners)
         return f"waiting for unreachable owners: {owners}. {START_OR_REMOVE}"
@@ -304,6 +323,10 @@ def _outlook_text(moves: Moves) -> str:
         return f"no records are arriving at {', '.join(moves.stalled)}"
     left = f"{rough_duration_text(moves.seconds)} left"
     return f"{left}, limited by {moves.limited_by}" if moves.limited_by else left
+
+
+def _unwritable_text(moves: Moves) -> str:
+    return f"waiting for nodes that cannot write to their disks: {', '.join(moves.unwritable)}"
 
 
 def rough_duration_text(seconds: float) -> str:

@@ -121,6 +121,7 @@ class FakeCluster:
             "receiving": [],
             "stalled": [],
             "unreachable_owners": [],
+            "unwritable": [],
             "limited_by": "",
             "paused": [],
             "coming": 31 if self._unstable else 0,
