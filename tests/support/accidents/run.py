@@ -7,6 +7,8 @@ from random import Random
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.status import available_members, readable_members
+from kvorum.cli.cluster.node_statuses import tables_of
+from kvorum.client.inspection_results import answers_in
 from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
@@ -49,7 +51,6 @@ class Run:
         self.world.plan.inside = not (is_unusable and len(plan.accidents) > 1)
         self.expected = {name: {} for name in TABLES}  # The value of each key, or None if deleted.
         self._key_count = 0
-        self._unlisted = set()  # The tables that the latest status has not mentioned at all.
 
     def run(self):
         """Return the failures, each of which begins with the name of its check and a colon."""
@@ -186,8 +187,6 @@ class Run:
                     self.fail(f"worse: {name} {key} can no longer be read: {errors[key]}")
             failed += [(key, "written") for key in self._write(name, 8)]
             is_claimed &= bool(failed) and name in self._available_in_status()
-            if failed and name in self._unlisted:
-                self.world.exemptions.use(Exemption.STATUS_WITHOUT_TABLES)
             for key, verb in failed:
                 if not self.world.exemptions.use(self._why_unavailable(name, key)):
                     self.fail(f"unavailable: {name} {key} cannot be {verb}: {errors.get(key, '')}")
@@ -315,16 +314,16 @@ class Run:
     def _available_in_status(self):
         """Return the tables that neither ``kvorum status`` nor the metrics call unavailable."""
         with suppress(KvorumError):
-            statuses, tables = self.client.statuses(), self.client.tables()
-            topology = self.client.learn_topology()
-            self._unlisted = set(TABLES) - {table.name for table in tables}
+            statuses = self.client.statuses()
+            tables, topology = tables_of(self.client, statuses), self.client.learn_topology()
             up = available_members(topology, statuses)
             has_outage = bool(atomic_outages(topology, statuses, tables))
             margin = margin_of(topology, tables, up, has_outage, readable_members(statuses))
             if "remain available" in margin.text:
                 return set(TABLES)
-            # A node with a new disk may not know the tables yet, and status cannot list those.
-            return {table.name for table in tables}.difference(
+            # Status cannot name the tables if all responding nodes have new disks.
+            are_known = any(status.tables > 1 for status in answers_in(statuses).values())
+            return set(TABLES if are_known else [table.name for table in tables]).difference(
                 *unavailable_tables(topology, statuses, tables, up).values()
             )
         return set()

@@ -10,6 +10,7 @@ import kvorum
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.status import available_members, readable_members
+from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import IncompleteReadWarning
 from kvorum.model.key_hashing import table_id_of
@@ -152,8 +153,9 @@ class Probes:
 class Claims:
     """What ``kvorum status`` and the metrics say about a cluster."""
 
-    def __init__(self, client, tables):
+    def __init__(self, client):
         statuses, topology = client.statuses(), client.learn_topology()
+        tables = tables_of(client, statuses)
         up = available_members(topology, statuses)
         has_outage = bool(atomic_outages(topology, statuses, tables))
         self._warns = bool(

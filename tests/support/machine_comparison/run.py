@@ -187,9 +187,6 @@ class Run:
                 served[name] = self._probe(f"write of {name}", probes.write, client, name)
             self._probe("PutItem", probes.put_item, client)
             self._probe_reads(client, "a healthy machine")
-            # A node with a new disk lists no tables, in both runs (``STATUS_WITHOUT_TABLES``), so
-            # the outcome of status would otherwise depend on the node that it happens to ask.
-            tables = client.tables()
             for name in ("sloppy", "atomic"):
                 consumer = self._phase.replace(" ", "-")
                 self._probe(f"consumer of {name}", probes.consume, client, name, consumer)
@@ -202,7 +199,7 @@ class Run:
             for name in TABLES:
                 read = self._probe(f"{name} read on any node", probes.read, client, name)
                 served[name] = min(served[name], read)
-            self._probe_status(Claims(client, tables), served, outage)
+            self._probe_status(Claims(client), served, outage)
             self._probe("backup", self._back_up, client)
         self._probe("restorable time", self._restore_present, service)
 

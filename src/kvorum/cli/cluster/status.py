@@ -46,7 +46,7 @@ from kvorum.admin.status import (
 from kvorum.backoff import Backoff
 from kvorum.build_info import COMPILE_ADVICE, is_pure
 from kvorum.cli.cluster.disk_space import show_disk_space
-from kvorum.cli.cluster.node_statuses import statuses_of
+from kvorum.cli.cluster.node_statuses import statuses_of, tables_of
 from kvorum.cli.cluster.status_machines import (
     check_machines,
     has_shared_machines,
@@ -156,7 +156,7 @@ def _check_once(nodes: str, name: str) -> tuple[RestartCheck, str, list[str]]:
     try:
         with connect_to(nodes) as client:
             statuses = statuses_of(client)
-            topology, tables = client.topology, client.tables()
+            topology, tables = client.topology, tables_of(client, statuses)
     except TRANSIENT_ERRORS as error:
         reasons = [f"the state of the cluster is unknown: {error}"]
         return RestartCheck(False, reasons), name, reasons
@@ -172,7 +172,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     with connect_to(nodes) as client:
         statuses = statuses_of(client)
         topology = client.topology
-        tables = client.tables()
+        tables = tables_of(client, statuses)
         consumers = _consumers_of(client, tables)
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)

@@ -227,8 +227,8 @@ def make_table_request(name: str) -> ControlRequest[TableAnswer]:
     )
 
 
-def make_list_tables() -> ControlRequest[TableAnswer]:
-    return ControlRequest(TableList(0), TableAnswer)
+def make_list_tables(member: int = 0) -> ControlRequest[TableAnswer]:
+    return ControlRequest(TableList(0), TableAnswer, target=member)
 
 
 def make_join_request(

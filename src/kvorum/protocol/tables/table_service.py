@@ -145,9 +145,9 @@ class Tables:
     """Maintains this node's copy of the tables and users, and handles requests to change them.
 
     Tables and users may have been added or removed while a node was down. After a start, the node
-    therefore syncs with other members before it creates tables or lets users log in. Otherwise it
-    could create a second table with an existing name, and the two tables would hide each other's
-    records.
+    therefore syncs with other members before it creates or lists tables, or lets users log in.
+    Otherwise it could create a second table with an existing name, and the two tables would hide
+    each other's records.
 
     The wait ends when this node and the members that have responded are on a majority of the
     machines, when three other machines have responded, or after one second. The nodes of its own
@@ -388,7 +388,8 @@ class Tables:
     def on_list(self, client: ClientChannel, query: TableList) -> None:
         """Respond with the tables that the client may see, once their records have been counted."""
         begin_request(client)
-        self.counting.count(partial(self._send_list, client, query.request))
+        send_list = partial(self._send_list, client, query.request)
+        self.when_known(partial(self.counting.count, send_list))
 
     def _send_list(self, client: ClientChannel, request: int) -> None:
         tables, policy = self._registry.tables(), self._shared.caller_policy

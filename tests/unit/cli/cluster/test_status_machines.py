@@ -47,6 +47,7 @@ def client(healthy: StatusAnswer, monkeypatch: pytest.MonkeyPatch) -> Any:
     fake.tables.return_value = [PLAIN, ATOMIC]
     fake.consumers.return_value = []
     monkeypatch.setattr(status, "connect_to", lambda *_: nullcontext(fake))
+    monkeypatch.setattr(status, "tables_of", lambda *_: fake.tables())
     monkeypatch.setattr(status, "consumer_state", lambda *_: NO_CONSUMERS)
     return fake
 
