@@ -225,6 +225,10 @@ class Run:
 
     def _restore_present(self, service):
         self._back_up_for(service, 2 * SECOND)
+        # A real service prunes and makes bases in threads. Here those jobs delay the next poll
+        # while they wait for dead nodes, so no job may run between a poll and the restored time.
+        with patch.object(service, "_start_due_job"):
+            service.step()
         moment = self._now()
         self._back_up_for(service, POLLS * SECOND)
         location = self._folder / "continuous"
