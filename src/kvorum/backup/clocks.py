@@ -10,24 +10,28 @@ from kvorum.backup.repository import Clock
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 # Smaller differences between clocks are not reported.
 CLOCK_TOLERANCE: Final = timedelta(seconds=5)
 TIMEOUT_US: Final = 500_000
-NODES_COMPARED: Final = 3
+MACHINES_COMPARED: Final = 3
 
 
 def clock_lead(client: Client, now: Clock, members: Sequence[int] = ()) -> timedelta:
-    """Return how far the local clock is ahead of the median of a few nodes' clocks.
+    """Return how far the local clock is ahead of the median of a few machines' clocks.
 
     The duration of the requests does not count as a difference. Raises if no node responds.
     ``members`` are the nodes that are known to respond, if there are any.
     """
     members = members or [member.id for member in client.topology.members]
+    # The nodes of a machine share a clock, and must not outvote the other machines.
+    machines = FailureDomains(client.topology.members)
+    compared = list({machines.of(member): member for member in members}.values())
     requests = [
         ControlRequest(HashesQuery(0, []), HashesAnswer, target=member)
-        for member in members[:NODES_COMPARED]
+        for member in compared[:MACHINES_COMPARED]
     ]
     for request in requests:
         request.timeout = TIMEOUT_US
