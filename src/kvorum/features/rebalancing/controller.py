@@ -481,12 +481,33 @@ class RebalanceController:
                 self._edits.remove(edit)
                 edit.finish(error)
                 continue
-            self.paxos.propose(successor)
-            return
+            if self._awaited_peer(edit) is None:
+                self.paxos.propose(successor)
+                return
         if self.edited_file.moved:
             moved = self.edited_file.successor()
             if moved is not None:
                 self.paxos.propose(moved)
+
+    def _awaited_peer(self, edit: RequestedChange[Any]) -> str | None:
+        """Return the name of the node that must confirm the topology before a change is proposed.
+
+        With a new disk, the only voter of two nodes starts from the initial topology. Only its peer
+        knows whether that topology already has a successor. A change that declares the peer lost,
+        or that corrects its address, cannot wait for the peer.
+        """
+        core, request = self._core, edit.request
+        topology = core.ring.topology
+        if is_agreed(topology) or len(topology.members) != 2 or self.voters != (core.me,):
+            return None
+        peer = next(member for member in topology.members if member.id != core.me)
+        cannot_wait = (
+            isinstance(request, MemberChange)
+            and request.name == peer.name
+            and (request.action == "lose" or bool(request.host))
+        )
+        has_confirmed = core.topology_sync.epochs.get(peer.id, topology.epoch + 1) <= topology.epoch
+        return None if cannot_wait or has_confirmed else peer.name
 
     def _check_edit(self, edit: RequestedChange[Any]) -> None:
         """Raise ``Refused`` if a change has timed out or cannot be proposed."""
@@ -500,6 +521,12 @@ class RebalanceController:
                 "take effect. Check that a majority of them is running. If most of their disks "
                 "have been lost or replaced, use `kvorum topology recover`"
             )
+            if peer := self._awaited_peer(edit):
+                text = (
+                    f"the change was not made, because {peer} does not respond and may have a "
+                    f"newer topology. Start {peer} and try again. If its data is lost, use "
+                    f"`kvorum remove {peer} --lost`"
+                )
             # The type of the error depends on who made the request. A joining node gets
             # ``QuorumNotMet``, after which it retries automatically. An operator gets
             # ``BadRequest``, which is shown at once.

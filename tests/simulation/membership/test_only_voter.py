@@ -1,0 +1,62 @@
+"""The only voter of two nodes does not fork the topology after it has got a new disk."""
+
+import pytest
+
+import kvorum
+from kvorum.client.ops.control_requests import make_join_request
+from kvorum.testing import Cluster
+from tests.support.mentions import assert_mentions
+
+
+@pytest.fixture
+def cluster():
+    """A cluster whose voter a has a new disk, while b is down. A fork fails the test."""
+    with Cluster(nodes=2) as cluster:
+        cluster.client().table("default").put("cart", b"book")
+        cluster.sleep(5)
+        cluster.kill("ab")
+        cluster._machine("a").wipe()
+        cluster.start("a", at_once=True)
+        cluster.sleep(10)
+        yield cluster
+
+
+def join(client):
+    client.runtime.run(make_join_request("c", "10.0.0.3:7401", "", 1, 0))
+
+
+def leave(client):
+    client.change_member("b", "leave", fewer_copies=True)
+
+
+def set_weight(client):
+    client.change_member("a", "set", weight=2)
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [(join, kvorum.QuorumNotMet), (leave, kvorum.BadRequest), (set_weight, kvorum.BadRequest)],
+)
+def test_membership_change_waits_for_the_peer(cluster, change, error):
+    with pytest.raises(error) as refusal:
+        change(cluster.client())
+    assert_mentions(str(refusal.value), "Start b", "remove b --lost")
+
+    cluster.start("b", at_once=True)
+    cluster.sleep(10)
+    client = cluster.client()
+    client.recover_topology()
+    change(client)
+    cluster.sleep(30)
+    assert client.table("default").get("cart").value == b"book"
+
+
+def test_peer_that_never_started_can_be_declared_lost():
+    cluster = Cluster(nodes=2)
+    cluster._machine("b").should_run = False
+    with cluster:
+        cluster.sleep(10)  # A voter with a new disk waits for its peers before it votes.
+        client = cluster.client()
+        client.change_member("b", "lose")
+        join(client)
+        assert [member.name for member in client.learn_topology().staying] == ["a", "c"]
