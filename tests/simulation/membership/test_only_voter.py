@@ -1,9 +1,14 @@
-"""The only voter of two nodes does not fork the topology after it has got a new disk."""
+"""Voters on one of two machines do not fork the topology after they have got new disks."""
 
 import pytest
 
 import kvorum
 from kvorum.client.ops.control_requests import make_join_request
+from kvorum.model.quorum import Durability
+from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
+from kvorum.simulator.runtime.blocking_client import BlockingClient
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
 
@@ -60,3 +65,31 @@ def test_peer_that_never_started_can_be_declared_lost():
         client.change_member("b", "lose")
         join(client)
         assert [member.name for member in client.learn_topology().staying] == ["a", "c"]
+
+
+def test_machine_with_all_initial_voters_waits_for_the_other_machine():
+    tables = (TablePlan("default", 2, 2, Durability.ONE),)
+    plan = Plan(1, 6, 3, partitions=8, tables=tables, servers=(1, 1, 1, 2, 2, 2))
+    world = World(plan, Trace(), is_judged=False)
+    nodes = list(world.machines.values())
+
+    def topologies_after(seconds):
+        world.schedule.run_until(world.schedule.now + seconds * SECOND)
+        return [node.process.node.ring.topology for node in nodes if node.process]
+
+    world.start()
+    agreed = topologies_after(5)[0]
+    assert agreed.epoch > 1
+    for node in nodes:
+        node.kill()
+    for node in nodes[:3]:
+        node.wipe()
+        node.start()
+    assert [topology.epoch for topology in topologies_after(20)] == [1] * 3
+    client = BlockingClient(world.add_client(only=1), 10 * SECOND, 100 * SECOND)
+    with client, pytest.raises(kvorum.BadRequest, match="--lost"):
+        set_weight(client)
+    for node in nodes[3:]:
+        node.start()
+    assert topologies_after(20) == [agreed] * 6
+    assert not world.failures

@@ -321,8 +321,8 @@ class RebalanceController:
         voters are connected, before one of them can die. It also waits for nodes on enough
         machines, so that its own voters are spread from the start.
 
-        An only voter also waits for a second machine to confirm the epoch. It may have a new disk,
-        and would otherwise fork a topology that it had chosen before.
+        Voters that share one machine also wait for a second machine to confirm the epoch. They may
+        have new disks, and would otherwise fork a topology that they had chosen before.
         """
         if self.planner != self._core.me:
             return False
@@ -333,7 +333,7 @@ class RebalanceController:
         ring = self._core.ring
         confirming = [one for one, report in self.reports.items() if report.epoch == ring.epoch]
         needed = min(2, ring.machines.count(ring.member_ids))
-        if len(self.voters) == 1 and ring.machines.count(confirming) < needed:
+        if ring.machines.count(self.voters) == 1 and ring.machines.count(confirming) < needed:
             return False
         members = ring.view.members
         machine_of = failure_domains(members)
@@ -490,24 +490,28 @@ class RebalanceController:
                 self.paxos.propose(moved)
 
     def _awaited_peer(self, edit: RequestedChange[Any]) -> str | None:
-        """Return the name of the node that must confirm the topology before a change is proposed.
+        """Return the name of a node whose machine must confirm the topology before a change.
 
-        With a new disk, the only voter of two nodes starts from the initial topology. Only its peer
-        knows whether that topology already has a successor. A change that declares the peer lost,
-        or that corrects its address, cannot wait for the peer.
+        One of two machines can have all initial voters. With new disks, it starts from the initial
+        topology, and only the other machine knows whether that already has a successor. A change
+        that declares a node there lost, or that corrects its address, cannot wait for it.
         """
         core, request = self._core, edit.request
-        topology = core.ring.topology
-        if is_agreed(topology) or len(topology.members) != 2 or self.voters != (core.me,):
+        topology, machines = core.ring.topology, core.ring.machines
+        # With more machines or regions, the voters themselves wait (``paxos.py``).
+        if is_agreed(topology) or machines.total != 2 or len(topology.regions) > 1:
             return None
-        peer = next(member for member in topology.members if member.id != core.me)
+        peers = [one for one in topology.members if machines.are_apart(one.id, core.me)]
         cannot_wait = (
             isinstance(request, MemberChange)
-            and request.name == peer.name
+            and any(peer.name == request.name for peer in peers)
             and (request.action == "lose" or bool(request.host))
         )
-        has_confirmed = core.topology_sync.epochs.get(peer.id, topology.epoch + 1) <= topology.epoch
-        return None if cannot_wait or has_confirmed else peer.name
+        epochs, epoch = core.topology_sync.epochs, topology.epoch
+        is_safe = any(
+            peer.id in self.voters or epochs.get(peer.id, epoch + 1) <= epoch for peer in peers
+        )
+        return None if cannot_wait or is_safe else peers[0].name
 
     def _check_edit(self, edit: RequestedChange[Any]) -> None:
         """Raise ``Refused`` if a change has timed out or cannot be proposed."""

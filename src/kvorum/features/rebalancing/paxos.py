@@ -264,8 +264,8 @@ class TopologyPaxos:
         """Whether the voters span machines, or another machine knows no newer topology.
 
         The voters of an initial topology can all be on one machine. If its disks were replaced and
-        it is cut off, they would otherwise choose a second successor. With only two machines they
-        do not wait, just as the single voter of two nodes does not.
+        it is cut off, they would otherwise choose a second successor. With only two machines, the
+        proposer waits instead (``controller.py``), so that the other can still be declared lost.
         """
         core = self._core
         machine_of = failure_domains(core.ring.topology.members)
