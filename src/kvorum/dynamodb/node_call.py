@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from xxhash import xxh3_128_digest
 
+from kvorum.durations import PEER_WAIT, WAITING_RETRY
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.node_responses import context_of, failure_for_code, value_of
 from kvorum.dynamodb.runtime import ApiClient, ApiRuntime, Steps
@@ -73,6 +74,7 @@ class NodeCall(ClientChannel):
         "_arrived_wall",
         "_call_id",
         "_counted_at",
+        "_denied",
         "_has_work_limit",
         "_is_client_retry",
         "_number",
@@ -81,6 +83,7 @@ class NodeCall(ClientChannel):
         "_responses",
         "_responses_pending",
         "_runtime",
+        "_table_wait_us",
         "_work_bytes",
         "_writes",
         "body",
@@ -115,6 +118,9 @@ class NodeCall(ClientChannel):
         self._writes = 0
         self._responses: dict[int, Any] = {}
         self._responses_pending = 0
+        # The numbers of the requests that another node has refused because it lacks their table.
+        self._denied: tuple[int, ...] = ()
+        self._table_wait_us = 0  # How long this call has waited for such nodes.
         self._requests_per_yield = LARGE_REQUESTS_PER_YIELD
         # Number of requests sent since the call last yielded to the event loop.
         self._requests_sent = 0
@@ -283,6 +289,7 @@ class NodeCall(ClientChannel):
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             if payload[0] == REFUSED and self._denies_existing_table(payload):
                 payload = refused_frame(number, OVERLOADED, TABLE_NOT_KNOWN_YET)[LENGTH_BYTES:]
+                self._denied += (number,)
             self._on_response(number, payload)
 
     def _denies_existing_table(self, refusal: bytes) -> bool:
@@ -314,7 +321,10 @@ class NodeCall(ClientChannel):
             self._number = number = self._number + 1
             self._send(requests[0](number))
             yield
-            return [self._responses.pop(number)]
+            responses = [self._responses.pop(number)]
+            if self._denied:
+                yield from self._repeat_denied(requests, number, responses)
+            return responses
         if not requests:
             return []
         numbers = range(self._number + 1, self._number + 1 + len(requests))
@@ -331,7 +341,28 @@ class NodeCall(ClientChannel):
             self._work_bytes += len(self.body) // len(requests)
         yield
         answers, self._responses = self._responses, {}
-        return [answers[number] for number in numbers]
+        responses = [answers[number] for number in numbers]
+        if self._denied:
+            yield from self._repeat_denied(requests, numbers[0], responses)
+        return responses
+
+    def _repeat_denied(
+        self, requests: Sequence[NodeRequest], first_number: int, responses: list[Any]
+    ) -> Steps[None]:
+        """Repeat the requests whose table another node did not know, and replace their responses.
+
+        Clients can see a new table before all nodes have it, which takes about one round trip. A
+        refused request has had no effect, so it is safe to repeat.
+        """
+        indexes = sorted([number - first_number for number in self._denied])
+        self._denied = ()
+        if self._table_wait_us >= PEER_WAIT.us:
+            return
+        self._table_wait_us += WAITING_RETRY.us
+        yield from self.pause(WAITING_RETRY.us / 1_000_000)
+        repeated = yield from self._send_and_wait([requests[index] for index in indexes])
+        for index, response in zip(indexes, repeated, strict=True):
+            responses[index] = response
 
     @property
     def _should_yield(self) -> bool:

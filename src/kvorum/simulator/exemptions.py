@@ -276,8 +276,6 @@ class Exemption(Enum):
         "operate/cluster.md#remove-a-node",
         "In a region with fewer than `w` nodes, a write succeeds as soon as",
     )
-    # In the API model, items that a batch leaves unprocessed in the first second of a table.
-    UNPROCESSED_IN_NEW_TABLE = KnownFault("a DynamoDB table is active before all nodes know it")
     # Up to a quarter more records than two regions need, if both have written the same keys.
     RESENT_CONFLICTS = KnownFault(
         "after a network partition, some conflicting records cross between regions twice"

@@ -7,7 +7,6 @@ Whether a transaction is atomic across items, and whether indexes match their ta
 from functools import wraps
 
 import kvorum
-from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.calls import step
 from tests.support.api_model.calls.tables import drop_and_replace
 from tests.support.api_model.model.atomic import State
@@ -333,10 +332,8 @@ def _send_batch(c, calls, operation, left_out, **request):
         raise
     for key, call in calls.items():
         c.end(call, kvorum.OutcomeUnknown("left out") if key in keys else None)
-    # The API may leave out any item, but kvorum needs a reason: a fault, a transaction, or a table
-    # that is so new that some nodes do not know it yet.
-    exemption = Exemption.UNPROCESSED_IN_NEW_TABLE.when(c.now <= c.table.creation.ended + SECOND)
-    if keys and not c.table.has_transactions and not c.program.excuse(exemption):
+    # The API may leave out any item, but kvorum needs a reason: a fault or a transaction.
+    if keys and not c.table.has_transactions:
         raise kvorum.OutcomeUnknown(f"{operation} has not written {keys}")
 
 
