@@ -1,4 +1,4 @@
-"""What status reports about a cluster whose nodes differ in what they know or can store."""
+"""Status lists all tables despite outdated nodes, and names the full disk that blocks a move."""
 
 import pytest
 
