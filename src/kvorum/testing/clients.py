@@ -8,7 +8,6 @@ from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import is_connection_url
 from kvorum.client.ops import requests
-from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.runtime.blocking import BlockingRuntime
 from kvorum.client.runtime.interface import Runtime
@@ -19,9 +18,6 @@ from kvorum.errors import BadRequest, Refused
 from kvorum.overrides import override
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
-from kvorum.wire.messages.activity import ActivityQuery
-from kvorum.wire.messages.changes import ChangesQuery, WaitQuery
-from kvorum.wire.messages.consumers import CandidatesQuery
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
@@ -181,12 +177,7 @@ def submit(cluster: "Cluster", io: SimulatedIoAdapter, batch: list[Any], call: C
 
 def are_long_polls(batch: list[Any]) -> bool:
     """Return whether all requests wait for a change, as those of ``changes`` and ``wait`` do."""
-    return bool(batch) and all(
-        isinstance(request, ControlRequest)
-        and isinstance(request.query, ChangesQuery | WaitQuery | CandidatesQuery | ActivityQuery)
-        and request.query.wait_ms > 0
-        for request in batch
-    )
+    return bool(batch) and all(request.is_long_poll for request in batch)
 
 
 def start_timer(cluster: "Cluster", io: SimulatedIoAdapter, duration: int, call: Call) -> None:

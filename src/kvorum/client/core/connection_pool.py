@@ -414,7 +414,9 @@ class ConnectionPool(ABC):
 
     def _note_silence(self, request: Request[Any], connection: NodeConnection, now: int) -> None:
         if connection.last_received_at <= request.sent_at and not connection.silent_since:
-            connection.silent_since = request.sent_at
+            # A healthy node is silent during a long poll too, so only the probe can tell.
+            if not request.is_long_poll:
+                connection.silent_since = request.sent_at
             if not connection.probed_at:
                 self._probe(connection)
 

@@ -85,8 +85,8 @@ class TableNames:
                 if entry.resolution == Resolution.LWW:
                     self._lww[entry.id] = None
 
-    def on_forwarded(self, request: Request[Any], member: int) -> None:
-        """Remember the Raft leader if a request for an atomic table was forwarded to ``member``."""
+    def note_coordinator(self, request: Request[Any], member: int) -> None:
+        """Remember ``member`` as the Raft leader if it has served a request for an atomic table."""
         if request.table_id in self._atomic:
             self._session.routes.learn_leader(request, member)
 

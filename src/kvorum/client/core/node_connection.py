@@ -148,7 +148,7 @@ class NodeConnection:
         self.hedged_since = 0  # When the oldest request that is unusually late was sent.
         self.slow_until = 0  # Requests prefer other owners until this time.
         # When the client sent the first request since it last received anything from the node, or 0
-        # if it has sent no request since then.
+        # if it has sent no request since then. Long polls do not count.
         self.awaiting_since = 0
         # The send time or the deadline of an overdue request, if the node has sent nothing since
         # that time. Otherwise 0.

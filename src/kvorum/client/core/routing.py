@@ -354,7 +354,7 @@ class Routes:
         without_quorum: NodeConnection | None = None
         overdue: NodeConnection | None = None
         if not self.only_given:
-            if now < self.slow.active_until and request.partition_key and owners:
+            if now < self.slow.active_until and owners and self._may_avoid_slow_nodes(request):
                 owners = self.slow.order(
                     request, owners, self._by_member, self.can_hedge(request), now
                 )
@@ -372,6 +372,15 @@ class Routes:
         chosen = self._choose_any(without_quorum, overdue, now)
         request.to_owner = chosen is not None and chosen.member in owners
         return chosen
+
+    def _may_avoid_slow_nodes(self, request: Request[Any]) -> bool:
+        """Return whether a request may go to another owner of its key if the first one is slow.
+
+        Each node orders only its own waiters for a lock, so all clients wait at the Raft leader.
+        """
+        return bool(request.partition_key) and not (
+            request.is_long_poll and request.table_id in self.atomic
+        )
 
     def can_hedge(self, request: Request[Any]) -> bool:
         """Return whether another node could serve a get sooner. A Raft leader has no substitute."""

@@ -411,7 +411,8 @@ class ClientSession(PendingRequests):
         request.state = SENT
         connection.on_sent(request, len(frame))
         self._transfers.budget.carried_bytes += len(frame)
-        connection.awaiting_since = connection.awaiting_since or now
+        if not request.is_long_poll:
+            connection.awaiting_since = connection.awaiting_since or now
         wait = RETRY_ATTEMPT_TIMEOUT_US if request.failures.tried else FIRST_ATTEMPT_TIMEOUT_US
         if connection.latency.mean > LATENCY_FLOOR_US:
             wait = max(wait, connection.adaptive_timeout_us)
@@ -547,9 +548,11 @@ class ClientSession(PendingRequests):
                 self._note_quorum(request, connection, payload)
                 if connection.hedged_since:
                     self.routes.slow.on_hedged_response(connection, self.io.now)
-                if coordinator != connection.member:
-                    self.tables.on_forwarded(request, coordinator)
-                elif self.io.now - request.sent_at > DELAY_MIN_US:
+                is_forwarded = coordinator != connection.member
+                # A request that has avoided a slow node may have found a new leader directly.
+                if is_forwarded or self.io.now < self.routes.slow.active_until:
+                    self.tables.note_coordinator(request, coordinator)
+                if not is_forwarded and self.io.now - request.sent_at > DELAY_MIN_US:
                     self.routes.slow.on_delay(connection, request.sent_at, self.io.now)
                 # Mark the request as done before unregistering it. If Ctrl-C struck between the two
                 # steps in the opposite order, the caller would wait forever.

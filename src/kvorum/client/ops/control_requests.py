@@ -54,9 +54,11 @@ from kvorum.wire.messages import (
     TopologyAnswer,
     TopologyQuery,
 )
+from kvorum.wire.messages.activity import ActivityQuery
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery
 from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
 from kvorum.wire.messages.changes import ChangesQuery, WaitAnswer, WaitQuery
+from kvorum.wire.messages.consumers import CandidatesQuery
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
 from kvorum.wire.messages.layout import LayoutChange, LayoutChangeAccepted
 from kvorum.wire.messages.listing import KeysQuery
@@ -90,6 +92,8 @@ CONTROL_HEDGE_DELAY_US: Final = 200_000
 # How long to wait for a node's request counts after the end of the measurement.
 TOP_GRACE_US: Final = 3_000_000
 NO_MARK: Final = -1  # Differs from the change marker of every key.
+# The queries to which a node responds when something has changed, or else after ``wait_ms``.
+LONG_POLLS: Final = (ActivityQuery, CandidatesQuery, ChangesQuery, WaitQuery)
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
 
@@ -128,6 +132,12 @@ class ControlRequest(Request[Answer]):
         )
         self.query = query
         self.response_type = answer_type
+
+    @property
+    @override
+    def is_long_poll(self) -> bool:
+        query = self.query
+        return isinstance(query, LONG_POLLS) and query.wait_ms > 0
 
     @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:

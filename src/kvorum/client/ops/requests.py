@@ -211,6 +211,11 @@ class Request(Generic[T]):
     def done(self) -> bool:
         return self.state is DONE
 
+    @property
+    def is_long_poll(self) -> bool:
+        """Whether a healthy node may hold the response back until something changes."""
+        return False
+
     def own_failures(self) -> FailedAttempts:
         """Return ``failures`` for recording a failed attempt."""
         if self.failures is NO_FAILURES:
