@@ -47,7 +47,10 @@ class LockModel:
         self.token = lock.token
         for since, overtakes in self.waiters.values():
             overtakes[worker] += c.now > since + QUEUED_US
-            if overtakes[worker] > OVERTAKES_MAX and not _is_excused(c, since):
+            # Clients that are restricted to different nodes take turns by node. The worker can
+            # then win once more for each waiter that was ahead at this waiter's node.
+            others = len(overtakes) - 1 if c.program.plan.only_given else 0
+            if overtakes[worker] > OVERTAKES_MAX + others and not _is_excused(c, since):
                 raise Mismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
 
 
