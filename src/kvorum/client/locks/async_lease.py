@@ -227,6 +227,7 @@ class AsyncLease:
         else:
             found = await self._read_or_create_table()
         backoff = Backoff(QUEUE_PAUSE_US, LEASE_PAUSE_MAX_US, runtime.random_below)
+        join_at = deadline.began + QUEUE_AFTER_US
         while True:
             payload = self._payload_if_free(found)
             if payload is not None:
@@ -239,14 +240,20 @@ class AsyncLease:
                     found = conflict.found
                 continue
             is_waiting = deadline.wait_left_us() > 0
-            may_join = self._is_first and runtime.now() >= deadline.began + QUEUE_AFTER_US
+            may_join = self._is_first and runtime.now() >= join_at
             try:
                 if self._has_queue and (may_join or not is_waiting):
                     await self._queue(found, is_waiting)
             except Conflict:
                 # Pause, so that many waiters cannot keep the holder from renewing its lease.
-                await runtime.sleep(backoff.next_pause_us(at_most_us=deadline.limit_left_us))
-                found = await self._read()
+                pause_us = backoff.next_pause_us(at_most_us=deadline.limit_left_us)
+                join_at = runtime.now() + pause_us
+                if is_waiting:
+                    # Outside of the line, this waiter could lose every race to faster clients.
+                    found = await self._wait_in_line(max(1, deadline.wait_left_us(pause_us)))
+                else:
+                    await runtime.sleep(pause_us)
+                    found = await self._read()
                 continue
             except TRANSIENT_ERRORS:
                 if is_waiting:

@@ -9,7 +9,7 @@ import kvorum
 from kvorum.client.locks.lease import HANDOVER_US
 from kvorum.features.ranges.lock_line import UNCLAIMED_US
 from kvorum.features.ranges.watch import KeyWatches
-from kvorum.model.lease_record import LeaseRecord
+from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord
 from kvorum.model.tables import LOCKS
 from kvorum.testing import Cluster
 from tests.support.contention import TIMEOUT_US, crowd_in
@@ -125,3 +125,32 @@ def test_client_that_waits_like_an_older_one_gets_its_turn_beside_looping_holder
 
     crowd.run([*[partial(loop, client) for client in looping], wait_without_a_place_in_line])
     assert turns.index("old") <= 4
+
+
+@pytest.mark.parametrize("distance_us", [20_000, 40_000])
+def test_distant_waiter_returns_to_the_line_if_it_cannot_join_the_queue(
+    cluster, crowd, distance_us
+):
+    """The near clients pass the lock on faster than the distant one can read and write it."""
+    holder, *near, distant = crowd.connect(4)
+    network, turns = cluster._world.network, []
+    for member in (1, 2, 3):
+        network.path(distant.io.host, member).distance = distance_us
+        network.path(member, distant.io.host).distance = distance_us
+
+    def loop(client):
+        crowd.threads.sleep(400_000)
+        while not turns and cluster.now < began + 10 * SECOND:
+            hold(crowd, client, 0, 0)
+
+    began = cluster.now
+    # The lock is released while the distant waiter tries to join the queue.
+    held_us = 100_000 + QUEUE_AFTER_US + 3 * distance_us
+    crowd.run(
+        [
+            partial(hold, crowd, holder, 0, held_us),
+            partial(hold, crowd, distant, 100_000, 0, turns),
+            *[partial(loop, client) for client in near],
+        ]
+    )
+    assert cluster.now - began < held_us + SECOND
