@@ -20,7 +20,8 @@ from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_for
 
-pytestmark = [requires("loop-mounts"), pytest.mark.long]
+# On a slow machine, the time to live of the values alone can exceed the default timeout.
+pytestmark = [requires("loop-mounts"), pytest.mark.long, pytest.mark.timeout(600)]
 
 DISK_BYTES = 128 << 20
 VALUE_BYTES = 40_000
