@@ -104,6 +104,9 @@ def test_single_node_grows_to_three_cores_shrinks_and_grows_again(
         machine.start([*serve, "--cores", str(cores)])
         machine.wait_for_starts(starts)
 
+    def links() -> set[tuple[str, str | None]]:
+        return {(one["node"], one.get("member_name")) for one in machine.events("peer_connected")}
+
     serve, address = found_cluster(tmp_path, "m")
     machine.start([*serve, "--engine", "sqlite"])
     machine.wait_for_starts(1)
@@ -117,6 +120,8 @@ def test_single_node_grows_to_three_cores_shrinks_and_grows_again(
 
     restart(cores=2, starts=3)
     assert machine.events("more_nodes_than_cores")[0]["names"] == ["m-3"]
+    # Until the topology names the disks of all voters, none can leave while it is disconnected.
+    wait_until(lambda: ("m", "m-3") in links(), "m does not connect to m-3", TIMEOUT_SECONDS)
     assert kvorum("leave", "m-3", "--ignore-disk-space", "--nodes", address).code == 0
     wait_until(lambda: machine.events("node_skipped"), "m-3 does not exit", TIMEOUT_SECONDS)
 
