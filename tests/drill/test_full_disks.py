@@ -91,7 +91,9 @@ def take_free_space(path):
 def assert_stored(client, table, keys, **options):
     assert keys
     for key, found in zip(keys, client.table(table).get_many(keys, **options), strict=True):
-        assert {*found.values} == {value_of(key)}
+        # If the owners stall, added nodes respond as fallback nodes, which lack the earlier writes.
+        stored = client.table(table).get(key, sloppy=False) if found.fallback_read else found
+        assert {*stored.values} == {value_of(key)}
 
 
 def assert_writes_resume(client):
