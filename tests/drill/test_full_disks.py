@@ -12,6 +12,7 @@ import pytest
 
 from kvorum.client.net.addresses import Address
 from kvorum.errors import KvorumError
+from kvorum.storage.engines.compaction_space import allocated_bytes
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import running_cluster
@@ -80,9 +81,9 @@ def fill(cluster):
     return keys
 
 
-def take_free_space(path):
+def take_free_space(path, left=0):
     """Allocate in steps, because btrfs allocates nothing if the whole request does not fit."""
-    step, free = 256 << 10, shutil.disk_usage(path.parent).free
+    step, free = 256 << 10, shutil.disk_usage(path.parent).free - left
     with path.open("wb") as file, suppress(OSError):
         for offset in range(0, free, step):
             os.posix_fallocate(file.fileno(), offset, min(step, free - offset))
@@ -166,5 +167,33 @@ def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_di
             TIMEOUT_SECONDS,
         )
         client.drop_table("logs")
+        assert_writes_resume(client)
+        assert_stored(client, "default", kept)
+
+
+def test_rocksdb_compacts_once_the_space_that_it_lacked_is_free_again(tmp_path):
+    def files_bytes():
+        return allocated_bytes(str(next(cluster.data_dir("a").rglob("CURRENT")).parent), ".sst")
+
+    def has_settled():
+        before = files_bytes()
+        time.sleep(5)
+        return files_bytes() == before
+
+    def failures():
+        return cluster.processes["a"].log.read_text().count("compaction_failed")
+
+    with on_disks("ext4", "rocksdb", tmp_path) as cluster, cluster.connect() as client:
+        client.create_table("logs")
+        kept = [key for name in "klmnopqrst" for key in write(client, "default", batch(name))]
+        fill(cluster)
+        wait_for("the end of the compactions", has_settled, TIMEOUT_SECONDS)
+        before, other = failures(), cluster.data_dir("a") / "other"
+        take_free_space(other, left=len(kept) * VALUE_BYTES)
+        client.drop_table("logs")
+        wait_for("a compaction that lacks space", lambda: failures() > before, TIMEOUT_SECONDS)
+        time.sleep(10)  # The drop has ended by then, so it causes no further compaction.
+        other.unlink()
+        wait_for("a compaction", lambda: files_bytes() < DISK_BYTES // 4, TIMEOUT_SECONDS)
         assert_writes_resume(client)
         assert_stored(client, "default", kept)

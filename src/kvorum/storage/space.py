@@ -90,6 +90,7 @@ class SpaceMeter:
         self._engine = EngineStats(0, 0, 0)
         self._used_before_flush = 0  # The size of the engine soon after the last flush.
         self._flushed_segments = -1  # Their number when ``_engine`` was read.
+        self._data_when_read = 0  # The size of the records at that time.
         self._measured_bytes = 0
         self._measured_segment = 0
         # The sizes of the engine and of its records when space was shortest.
@@ -131,6 +132,10 @@ class SpaceMeter:
         claimed = sum([neighbor.claimed for neighbor in self.neighbors.values()])
         return self.reserve * self.stores + self.compaction_reserve + claimed
 
+    @property
+    def _ample_room(self) -> int:
+        return self.reserve + self.capacity // MOVE_MARGIN_DIVISOR
+
     def _share_of(self, free: int) -> int:
         """Return this store's part of the file system's free space."""
         own = self.usage.claimed
@@ -149,7 +154,9 @@ class SpaceMeter:
         flushed_segments = log.number - (buffer.frozen is not None)
         level = self._assess(log, free, data_bytes)
         # The statistics of some engines are expensive, so old ones may show that space is ample.
-        if level != SpaceLevel.AMPLE or flushed_segments != self._flushed_segments:
+        # Their temporary files may be gone by now, and would then also count as free space.
+        is_in_doubt = self.room - self._engine.temporary_bytes < self._ample_room
+        if level != SpaceLevel.AMPLE or is_in_doubt or flushed_segments != self._flushed_segments:
             self._read_engine(self._share_of(free) + log.size_on_disk(), data_bytes)
             if flushed_segments != self._flushed_segments:
                 self._flushed_segments = flushed_segments
@@ -187,7 +194,7 @@ class SpaceMeter:
         for level, threshold in (
             (SpaceLevel.CRITICAL, reserve // 2),
             (SpaceLevel.FULL, reserve),
-            (SpaceLevel.LOW, reserve + self.capacity // MOVE_MARGIN_DIVISOR),
+            (SpaceLevel.LOW, self._ample_room),
         ):
             if self.room < threshold + (reserve // STEP_DIVISOR if self.level >= level else 0):
                 return level
@@ -206,7 +213,7 @@ class SpaceMeter:
         return max(engine.reusable_bytes, self._peak_data - data_bytes - returned)
 
     def _read_engine(self, outside: int, data_bytes: int | None) -> None:
-        engine, used_before = self._buffer.engine, self._engine.used_bytes
+        engine, before = self._buffer.engine, self._engine
         if engine.capabilities.remote:
             return  # Only the log is on this disk.
         try:
@@ -220,7 +227,14 @@ class SpaceMeter:
             temporary_bytes=stats.temporary_bytes + stats.preallocated_bytes,
         )
         outside += self._engine.temporary_bytes
-        is_growing = 0 < used_before < self._engine.used_bytes
+        growth = self._engine.used_bytes - before.used_bytes
+        # Removals need new pages too, which says nothing about the use of those that they free.
+        has_removals = (
+            self._engine.reusable_bytes - before.reusable_bytes > growth
+            or (data_bytes or 0) < self._data_when_read
+        )
+        self._data_when_read = data_bytes or 0
+        is_growing = before.used_bytes > 0 and growth > 0 and not has_removals
         if is_growing and self.level < SpaceLevel.FULL and 4 * outside < 3 * self.reserve:
             # New data takes the reserve instead of the free space inside the engine.
             self._fragmented = self._free_inside(data_bytes)

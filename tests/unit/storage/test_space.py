@@ -108,6 +108,24 @@ def test_free_pages_stop_counting_if_the_engine_grows_into_the_reserve():
     assert volume.level(9800, 200, reusable=4000) == "AMPLE"
 
 
+@pytest.mark.parametrize(
+    "removal", [{"reusable": 4000, "data": 6000}, {"reusable": 2000, "data": 4000}]
+)
+def test_free_pages_keep_counting_if_removals_make_the_engine_grow(removal):
+    volume = Volume()
+    assert volume.level(9700, 300, reusable=2000, data=6000) == "AMPLE"
+    assert volume.level(9800, 200, **removal) == "AMPLE"
+
+
+def test_output_of_a_finished_compaction_does_not_count_as_room():
+    volume = Volume()
+    assert volume.level(4000, 2000, compaction=4000, temporary=4000) == "AMPLE"
+    # The compaction ends, and another program takes some of the space. No flush follows.
+    volume.sizes, volume.free = volume.sizes._replace(temporary_bytes=0), 4200 * MB
+    volume.meter.measure(None)
+    assert volume.meter.level.name == "FULL"
+
+
 @pytest.mark.parametrize("free", [200, 10])
 def test_half_empty_disk_is_not_full_if_the_file_system_preallocates_the_other_half(free):
     volume = Volume()
@@ -134,6 +152,17 @@ def test_shortage_causes_one_compaction_and_another_after_a_small_removal():
         reclaimer.check(data * MB, volume.meter)
         assert drain(volume.buffer)
     assert requests == [4900, 4800]
+
+
+def test_compaction_that_lacked_space_is_requested_again_at_growing_intervals():
+    volume, requests = Volume(), []
+    volume.level(4900, 5100, compaction=4900)
+    reclaimer = SpaceReclaimer(volume.buffer, lambda: requests.append(second))
+    for second in range(2000):
+        volume.is_compaction_postponed = 10 <= second < 1000 or 1500 <= second < 1502
+        reclaimer.check(4900 * MB, volume.meter)
+        assert drain(volume.buffer)
+    assert requests == [1, 10, 11, 13, 17, 25, 41, 73, 137, 265, 521, 777, 1500, 1501]
 
 
 def test_ballast_grows_with_the_store_and_is_released_in_two_halves(tmp_path, monkeypatch):

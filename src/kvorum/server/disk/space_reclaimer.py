@@ -20,6 +20,8 @@ SHORTAGE_GAIN_DIVISOR: Final = 8
 SETTLED_DIVISOR: Final = 10_000
 # A decline that never ends is acted on after this many checks.
 SETTLE_CHECKS_MAX: Final = 600
+# A postponed compaction is requested again at doubling intervals, up to this many checks.
+RETRY_CHECKS_MAX: Final = 256
 
 
 class SpaceReclaimer:
@@ -32,6 +34,7 @@ class SpaceReclaimer:
         self._peak_since_flush = 0
         self._peak_since_compaction = 0
         self._unsettled_checks = 0
+        self._postponed_checks = 0
         self._compacted_at = SpaceLevel.AMPLE
         self._segment = -1  # The WAL's segment at the last check. Each flush begins a new one.
         self._compact_after_segment: int | None = None
@@ -50,6 +53,8 @@ class SpaceReclaimer:
         awaited = self._compact_after_segment
         if awaited is not None and first_unflushed > awaited:
             self._compact_after_segment = None
+            self._request_compaction()
+        elif self._is_retry_due():
             self._request_compaction()
         if buffer.is_slow_to_scan:
             buffer.flush_requested = True
@@ -72,6 +77,14 @@ class SpaceReclaimer:
             self._compact_after_segment = segment
             buffer.flush_requested = True
         self._last_bytes = data_bytes
+
+    def _is_retry_due(self) -> bool:
+        """The space may have been taken only briefly, for example by an earlier compaction."""
+        if not self._buffer.engine.is_compaction_postponed:
+            self._postponed_checks = 0
+            return False
+        checks = self._postponed_checks = self._postponed_checks + 1
+        return checks.bit_count() == 1 or checks % RETRY_CHECKS_MAX == 0
 
     def _has_grown(self, shortage: SpaceMeter) -> bool:
         """Return whether the shortage is new or worse. Overwritten values may be its only cause."""

@@ -61,8 +61,10 @@ def test_compaction_needs_free_space_only_for_the_remaining_data(engine, tmp_pat
         engine.data_bytes = data_bytes
         with pytest.raises(EngineFull):
             compact(engine)
+        assert engine.is_compaction_postponed
     engine.data_bytes = 300_000
     compact(engine)
+    assert not engine.is_compaction_postponed
     assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
     assert engine.scan(b"", b"\xff", 5000) == ROWS[:300]
 
