@@ -154,22 +154,16 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     magic, version, header_number, salt, first, header_data_id, crc = segment_header.unpack_from(
         data, 0
     )
-    # The checksum tells a later format from a flipped bit in the format's number.
-    known_header = pack_segment_header(header_number, salt, first, header_data_id)
-    if (
-        magic == SEGMENT_MAGIC
-        and version > SEGMENT_FORMAT
-        and segment_header.unpack(known_header)[-1] != crc
-    ):
-        raise WalTooNew(
-            f"{name} has log format {version}; this version of kvorum reads up to "
-            f"{SEGMENT_FORMAT}. Start the newer version that wrote it."
-        )
     if crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or magic != SEGMENT_MAGIC:
         if FRAME_MAGIC not in data:
             # A crash interrupted the creation of this segment, before any frame reached the disk.
             return None
         raise _damaged(name, 0, "the header's checksum is wrong")
+    if version > SEGMENT_FORMAT:
+        raise WalTooNew(
+            f"{name} has log format {version}; this version of kvorum reads up to "
+            f"{SEGMENT_FORMAT}. Start the newer version that wrote it."
+        )
     if header_data_id != data_id:
         raise _damaged(name, 0, "it belongs to another data directory")
     if header_number != number:

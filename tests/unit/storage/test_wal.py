@@ -255,6 +255,18 @@ def test_segment_with_a_newer_format_is_rejected() -> None:
     assert not is_damage(newer.value)
 
 
+@pytest.mark.parametrize("offset", range(8, SEGMENT_HEADER_BYTES))
+def test_damage_to_the_format_and_another_field_is_not_taken_for_a_newer_format(offset) -> None:
+    files = two_segments()
+    content = bytearray(files.read(segment_name(1)))
+    content[6] ^= 16
+    content[offset] ^= 1
+    files.write(segment_name(1), bytes(content))
+    with pytest.raises(WalCorrupt) as flipped:
+        open_log(files)
+    assert is_damage(flipped.value)
+
+
 def test_last_segment_with_unwritten_header_is_ignored() -> None:
     files = two_segments()
     for content in (b"", b"kvolog", bytes(SEGMENT_HEADER_BYTES), bytes(5000)):
