@@ -603,7 +603,7 @@ class Routes:
             or connection.silent_since
             or connection in request.failures.tried
         ]
-        if any(connection.rejected for connection in silent):
+        if self._is_rejected(request):
             # The nodes' rejection messages are long and usually identical, so list each message
             # only once.
             outcome = "no node accepts this client"
@@ -621,11 +621,18 @@ class Routes:
 
     def error_for(self, request: Request[Any]) -> type[Refused]:
         """Return the exception type for a request that no node has served."""
-        if any(connection.rejected for connection in self.candidates(request)):
+        if self._is_rejected(request):
             return NotAllowed
         if any(each.is_too_old for each in self.candidates(request)):
             return NodeTooOld
         return NoNodeReachable
+
+    def _is_rejected(self, request: Request[Any]) -> bool:
+        """One node's rejection is not the cause of a failure if another accepts this client."""
+        candidates = self.candidates(request)
+        return any(each.rejected for each in candidates) and not any(
+            each.ready for each in candidates
+        )
 
 
 def _placement_id(request: Request[Any]) -> bytes:

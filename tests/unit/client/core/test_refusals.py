@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.client.ops.control_requests import make_create_table
-from kvorum.client.ops.requests import Put
+from kvorum.client.ops.requests import Put, make_get
 from kvorum.errors import (
     BAD_CONTEXT,
     BAD_REQUEST,
@@ -11,6 +11,8 @@ from kvorum.errors import (
     QUORUM_NOT_MET,
     BadContext,
     BadRequest,
+    NoNodeReachable,
+    NotAllowed,
     OutcomeUnknown,
     Overloaded,
 )
@@ -134,6 +136,25 @@ def test_rejection_message_from_a_node_is_recorded_as_the_cause_of_the_disconnec
     world.reply(2, Reject("malformed", "a frame of kind 127 came"))
     assert not connection.ready
     assert connection.cause == "rejected: a frame of kind 127 came"
+
+
+@pytest.mark.parametrize(
+    ("rejecting", "expected"), [((2,), NoNodeReachable), ((1, 2, 3), NotAllowed)]
+)
+def test_timeout_is_not_blamed_on_the_credentials_while_a_node_accepts_them(
+    world: ScriptedIoAdapter, rejecting: tuple[int, ...], expected: type[Exception]
+) -> None:
+    for member in rejecting:
+        world.lose(member)
+    get = make_get("default", "alice", b"", None, None)
+    get.timeout = SECOND // 10
+    world.submitted(get)
+    for _ in range(20):
+        for member in rejecting:
+            if world.channels(member):
+                world.reply(member, Reject("login", "wrong user or key"))
+        world.pass_time(SECOND // 100)
+    assert type(error_of(get)) is expected
 
 
 def test_permanent_refusal_is_not_retried_on_other_nodes(world: ScriptedIoAdapter) -> None:
