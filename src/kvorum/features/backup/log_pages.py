@@ -50,11 +50,13 @@ def read_page(segments: WalRetention, query: FramesQuery) -> FramesAnswer:
             if end > len(data):
                 return unreadable
         size, entries = end, entries + count
+    # Another request only to find the end of the segment would cost the client a round trip.
+    is_exhausted = size == len(data) < wanted and not is_last_segment
     if entries == until.entries:
         following = until
     elif entries > until.entries or (is_last_segment and not size):
         return unreadable
-    elif size:
+    elif size and not is_exhausted:
         following = replace(
             until, entries=entries, segment=after.segment, offset=after.offset + size
         )

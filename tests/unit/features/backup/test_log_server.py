@@ -41,6 +41,17 @@ def test_log_is_read_across_pages_segments_and_clean_restarts(one, size):
     assert keys_since(one, start) == [b"a", b"b", b"c", b"d", b"e"]
 
 
+def test_small_segment_costs_one_request(one):
+    after = poll(one).end
+    write(one, b"a")
+    write(one, b"b")
+    until, segments = poll(one).end, []
+    while after != until:
+        segments.append(after.segment)
+        after = page(one, after, until).next
+    assert len(segments) == len(set(segments)) >= 2
+
+
 def test_page_ends_at_the_polled_position(one):
     start = poll(one).end
     key = one.hold(b"a")
