@@ -13,6 +13,7 @@ def test_results_pickled_by_an_earlier_release_can_be_loaded():
     assert sorted(results["siblings"].values) == [b"a", b"b"]
     assert [results[codec].value for codec in ("found", "text", "json")] == [b"7", "7", 7]
     assert results["stored"].context
+    assert results["stored"].partial_read is False
     assert (results["record"].key, results["record"].found.value) == (b"x", b"y")
     assert (results["change"].key, results["change"].value) == (b"x", b"y")
     assert results["table"].resolution == "atomic"

@@ -57,6 +57,7 @@ class Stored(msgspec.Struct, forbid_unknown_fields=True):
     coordinator: str
     w: int
     sibling_count: int
+    partial_read: bool
     primaries_acked: int
     fallbacks_acked: int
     acks: list[Ack]
@@ -182,6 +183,7 @@ def stored_document(key: str, stored: results.Stored[Any], topology: Topology) -
         coordinator=member_name(topology, stored.coordinator),
         w=stored.w,
         sibling_count=stored.sibling_count,
+        partial_read=stored.partial_read,
         primaries_acked=stored.primaries_acked,
         fallbacks_acked=stored.fallbacks_acked,
         acks=[

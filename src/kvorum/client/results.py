@@ -6,7 +6,7 @@ Applications pickle results, so the names of these classes and their attributes 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, cast
 
@@ -63,6 +63,8 @@ class Stored(Generic[V]):
     - ``value``: the value that was written, or the sum after ``Table.add``. It is None for deletes,
       touches, bulk writes, and changes of sets, maps and counters.
     - ``sibling_count``: the number of other values that the key has. 255 means 255 or more.
+    - ``partial_read``: whether the write has read the key from fewer than ``r`` up-to-date owners.
+      A value or element that it should have replaced or removed may then survive.
     """
 
     context: bytes
@@ -72,6 +74,7 @@ class Stored(Generic[V]):
     put_id: bytes
     value: V | None = field(default=None, hash=False)
     sibling_count: int = 0
+    partial_read: bool = False
 
     @property
     def context_text(self) -> str:
@@ -108,6 +111,17 @@ class Stored(Generic[V]):
     def on_disk(self) -> int:
         """The number of nodes that had synced the write to disk when the response was sent."""
         return sum(ack.level == "disk" for ack in self.acks)
+
+
+def _unpickle_stored(stored: Stored[Any], state: list[Any]) -> None:
+    # Compatibility with data of 0.6.0: its pickles lack the last field.
+    for index, attribute in enumerate(fields(stored)):
+        value = state[index] if index < len(state) else attribute.default
+        object.__setattr__(stored, attribute.name, value)
+
+
+# Before Python 3.11.4, ``dataclass`` would replace this method if the class defined it.
+cast(Any, Stored).__setstate__ = _unpickle_stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,6 +351,13 @@ class Found(Generic[V]):
             return f"Found(values={self.values!r}, deleted={self.deleted})"
         except UndecodableValue:
             return f"Found(data={self.data!r}, deleted={self.deleted})"
+
+
+def after_read(stored: Stored[V], found: Found[Any] | None) -> Stored[V]:
+    """Return the result of a write for which the client itself has read ``found``, if anything."""
+    if found is not None and (found.may_miss_acknowledged or found.fallback_read):
+        return replace(stored, partial_read=True)
+    return stored
 
 
 def sibling_of(version: Value, value: V | None) -> Sibling[V]:

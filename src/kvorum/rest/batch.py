@@ -297,6 +297,8 @@ def fill_put_outcome(outcome: Outcome, payload: bytes, put_id: PutId, names: Nod
     outcome.coordinator = names.of(stored.coordinator)
     if stored.sibling_count:
         outcome.sibling_count = stored.sibling_count
+    if stored.partial_read:
+        outcome.partial_read = True
 
 
 def _fill_failure(outcome: Outcome, payload: bytes, unknown: str, put_id: str) -> None:

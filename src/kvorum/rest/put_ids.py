@@ -21,7 +21,7 @@ from kvorum.model.records.record import REPEATABLE
 from kvorum.protocol.outcomes import allowing_for_write
 from kvorum.rest.headers import PutId
 from kvorum.rest.url_parsing import Options
-from kvorum.wire.client_frames import CODE_OFFSET, RESENT, put_frame
+from kvorum.wire.client_frames import CODE_OFFSET, REPORT_READ, RESENT, put_frame
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
 
 CLIENT_ID_BYTES: Final = 8
@@ -70,7 +70,7 @@ class SentPut:
         client, counter, first_sent = self.put_id
         return put_frame(
             number,
-            flags,
+            flags | REPORT_READ,
             table,
             key,
             sort_key,

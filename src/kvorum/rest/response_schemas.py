@@ -77,6 +77,7 @@ class Outcome(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     acks: list[Ack] | UnsetType = UNSET
     w: int | UnsetType = UNSET
     sibling_count: int | UnsetType = UNSET
+    partial_read: Yes | UnsetType = UNSET
     replicas: list[str] | UnsetType = UNSET
     coordinator: str | UnsetType = UNSET
     may_miss_acknowledged: Yes | UnsetType = UNSET

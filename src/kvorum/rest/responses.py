@@ -39,6 +39,7 @@ from kvorum.wire.client_frames import (
     FOUND,
     GET_OK_HEAD_BYTES,
     MAY_MISS,
+    PARTIAL_READ,
     PUT_OK_HEAD_BYTES,
     RESOLUTION_SHIFT,
     unpack_ack,
@@ -407,7 +408,7 @@ def answer_put(
     fields = b"%bX-Kvorum-Put-Id: %b\r\nX-Kvorum-W: %d\r\n%b%b" % (
         _context_line(context),
         put_id.encode(),
-        w,
+        w & ~PARTIAL_READ,
         names.ack_line(frame[acks_at:context_at]),
         names.coordinator_line(coordinator),
     )
@@ -415,6 +416,8 @@ def answer_put(
         fields += b"ETag: %b\r\n" % etag
     if siblings:
         fields += b"X-Kvorum-Sibling-Count: %d\r\n" % siblings
+    if w & PARTIAL_READ:
+        fields += b"X-Kvorum-Partial-Read: true\r\n"
     return HttpResponse(204, fields)
 
 

@@ -272,6 +272,13 @@ _WRITE_HEADERS: Final[Document] = {
         ),
         "schema": {"type": "integer", "minimum": 1, "maximum": SIBLING_COUNT_MAX},
     },
+    "X-Kvorum-Partial-Read": {
+        "description": (
+            "Present if the write has read the key from fewer than `r` up-to-date owners. A value "
+            "or element that it should have replaced or removed may then survive."
+        ),
+        "schema": {"const": "true"},
+    },
 }
 _FOUND: Final[Document] = {
     status: {"description": text, "headers": _READ_HEADERS | _TRACE_HEADERS | _ETAG} | content

@@ -442,7 +442,7 @@ class TraceFormatter:
                 f"{self.host(ack.member)}: {ack.level}{', fallback' if ack.fallback else ''}"
                 for ack in stored.acks
             )
-            return f"PutOk ({acks})"
+            return f"PutOk ({acks}){', partial read' if stored.partial_read else ''}"
         if kind == GET_OK:
             return f"Found {self._found(decode_found(payload))}"
         text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0].decode("utf-8", "replace")

@@ -53,6 +53,13 @@ ANY_VALUE: Final = b"\0"
 # the lowest allowed sum and the highest allowed sum, separated by spaces. The last two may be
 # empty, and the response is that of a get, containing the sum.
 CHANGE: Final = 64
+# Put flag: the client understands ``PARTIAL_READ`` in the response. Older nodes ignore the flag.
+REPORT_READ: Final = 128
+# Get flag for tables that are not atomic: the client reads in order to write, so the get needs no
+# more nodes than that write. The bits from ``WRITE_QUORUM_SHIFT`` up hold the write's ``w``, or 0
+# for the table's setting. Older nodes ignore both.
+BEFORE_WRITE: Final = 8
+WRITE_QUORUM_SHIFT: Final = 4
 # Get flag for atomic tables: scan the table's records between two engine keys of one partition
 # (``features/atomic/leader_scan.py``). The two keys are sent in the partition key and sort key
 # fields, and ``r`` is 1 for a reverse scan. With ``WHOLE_RECORD``, the scan returns whole records.
@@ -84,6 +91,8 @@ FALLBACK_READ: Final = 8  # Get response flag: a fallback node was read instead 
 # For sets, maps and atomic tables, the bits of the get response flags from this position up hold
 # the table's ``Resolution``.
 RESOLUTION_SHIFT: Final = 4
+# Added to ``w`` in a put's response: the put has read fewer than ``r`` up-to-date owners.
+PARTIAL_READ: Final = 1 << 15
 
 # The durability level of one ack: in memory, written to the operating system, or on disk.
 LEVEL_MEMORY: Final = 0
@@ -477,7 +486,7 @@ def coordinator_of(payload: bytes) -> int:
 
 def replica_count(payload: bytes) -> int:
     """Return ``w`` of a ``PUT_OK`` response, or the number of replicas in a ``GET_OK`` response."""
-    return payload[10] | payload[11] << 8
+    return (payload[10] | payload[11] << 8) & ~PARTIAL_READ
 
 
 def get_head(payload: bytes) -> tuple[int, int, int, int, int, int]:

@@ -95,9 +95,14 @@ def plan_of(seed: int) -> Plan:
 class Run:
     """One simulated cluster with a set, a map and a counter under each key."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, is_always_writable: bool = False) -> None:
         self.random = Random(f"{seed}/changes")
         self.plan = plan_of(seed)
+        self.quorums = {"w": 1} if is_always_writable else {}
+        if is_always_writable:
+            # A write with w=1 need not survive the loss of a disk.
+            faults = [fault for fault in self.plan.faults if fault.kind != "wiped_disk"]
+            self.plan = replace(self.plan, faults=tuple(faults))
         self.world = World(self.plan, Trace(False), is_judged=False)
         self.world.observer = self.outcomes = OutcomeObserver(self.world)
         self.clients: list[SimulatedIoAdapter] = []
@@ -105,7 +110,7 @@ class Run:
         self.applied: dict[bytes, list[AppliedChange]] = {}  # The applied changes, by put id.
         # The ids of puts whose preceding read may have missed a write.
         self.incomplete_reads: set[bytes] = set()
-        self.is_strict = self.random.random() < 0.5
+        self.is_strict = self.random.random() < 0.5 and not is_always_writable
 
     def result(self) -> list[str]:
         """Run the simulation and return the violations."""
@@ -127,7 +132,7 @@ class Run:
                 shell.call_session(lambda session: session.start())
             for resolution in ("set", "map", "counter"):
                 options: Any = {"resolution": resolution, "sloppy": not self.is_strict}
-                self.create(resolution, options)
+                self.create(resolution, options | self.quorums)
             begin = world.schedule.now
             for _ in range(CHANGES):
                 world.schedule.at(begin + self.random.randrange(self.plan.duration), self.change)
@@ -156,7 +161,9 @@ class Run:
             """Record reads whose quorum included an owner that may lack writes
             after a disk loss.
             """
-            if read.waiting_put is not None and read.counted.bit_count() < read.r:
+            if read.waiting_put is not None and (
+                read.is_lowered or read.counted.bit_count() < read.r
+            ):
                 self.incomplete_reads.add(read.waiting_put._reading.put_id)
                 self.world.exemptions.use(Exemption.STALE_READ)
             answer(read)

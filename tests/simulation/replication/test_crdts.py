@@ -35,6 +35,12 @@ def test_crdts_lose_no_concurrent_change_under_faults(seed: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_crdts_with_w_1_lose_no_concurrent_change_under_faults(seed: int) -> None:
+    assert Run(seed, is_always_writable=True).result() == []
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(("mistake", "expected"), MISTAKES)
 def test_checker_catches_crdt_mistake(mistake: Mistake, expected: str, monkeypatch: Patch) -> None:
     mistake(monkeypatch)

@@ -40,6 +40,8 @@ def check_write(plan, call, stored, options):
     is_strict = not options.get("sloppy", plan.sloppy)
     if is_strict and stored.fallbacks_acked and stored.primaries_acked < w:
         raise Mismatch(f"wrong quorum: a strict write has counted a fallback node: {stored.acks}")
+    if call.is_healthy and stored.partial_read:
+        raise Mismatch(f"wrong quorum: a write with {options} has not read the available owners")
     durability = options.get("durability", plan.durability.name.lower())
     on_disk = {"none": 0, "one": 1, "quorum": w // 2 + 1, "all": w}[durability]
     if call.is_healthy and (stored.w != w or len(stored.acks) < w or stored.on_disk < on_disk):

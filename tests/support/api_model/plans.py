@@ -53,6 +53,7 @@ def draw_program(seed, types=TYPES, kinds=None, members=0):
         _draw_table(replace(default, name=f"{kind}{number}"), random)
         for number, kind in enumerate(random.choices(types, k=random.choice((1, 1, 2, 3))))
     ]
+    tables = [_maybe_always_writable(table, n, Random(f"{seed}/{table.name}")) for table in tables]
     plan = Plan(
         seed=seed,
         members=members,
@@ -85,6 +86,13 @@ def _draw_table(table, random):
     if random.random() < 0.4 and type_of(table.name) not in ("counter", "dynamodb"):
         table = replace(table, ttl_seconds=random.choice((2, 10, 30)))
     return replace(table, sloppy=random.random() < 0.7)
+
+
+def _maybe_always_writable(table, n, random):
+    """Let the writes of some tables need fewer nodes than their reads."""
+    if type_of(table.name) in ("atomic", "dynamodb") or table.w == 1 or random.random() >= 0.2:
+        return table
+    return replace(table, r=random.choice((table.r, n)), w=1)
 
 
 def _draw_weights(random, kinds):

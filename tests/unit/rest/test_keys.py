@@ -423,6 +423,17 @@ def test_missing_quorum_returns_503_with_retry_after() -> None:
     assert (reply.status, problem(reply)["code"]) == (503, "quorum_not_met")
 
 
+@pytest.mark.parametrize(("query", "partial"), [("&w=1", None), ("&w=1&replace=true", "true")])
+def test_write_with_w_1_needs_one_node_and_reports_a_partial_read(query, partial) -> None:
+    one = OneNode(durable=False)
+    client = HttpNode(one).client()
+    client.send(request("PUT", KEY + NONE + query, b"v"))
+    one.advance(PEER_WAIT.us)
+    (reply,) = client.take_now()
+    assert (reply.status, reply.headers["x-kvorum-w"]) == (204, "1")
+    assert reply.headers.get("x-kvorum-partial-read") == partial
+
+
 def test_put_that_may_be_a_retry_reports_an_unknown_outcome_without_a_quorum() -> None:
     """An earlier attempt with the same id may have been applied by another node."""
     one = OneNode(durable=False)

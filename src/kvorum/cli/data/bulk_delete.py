@@ -9,13 +9,15 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from kvorum.admin.json_views import counted
-from kvorum.cli.data.read_warnings import printed_warnings
+from kvorum.cli.data.read_warnings import PARTIAL_READ_NOTE, printed_warnings
+from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound, using
 from kvorum.cli.framework.output import out, records_text, require_consent, shown
 from kvorum.client.arguments import BYTES, KEY_BYTES_MAX
 from kvorum.client.listing import Listing, RangeWalk, range_query
+from kvorum.client.results import Stored
 from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed, KvorumError, Refused, SettingsInvalid
+from kvorum.errors import CommandFailed, KvorumError, QuorumNotMet, Refused, SettingsInvalid
 from kvorum.http.openapi_schemas import bytes_document
 
 RecordId = tuple[bytes, bytes]  # A key and a sort key.
@@ -50,8 +52,33 @@ class BulkDelete:
         self._write_options = write_options
         self._records: dict[RecordId, None] = {}
         self._missing: list[bytes] = []  # The keys that were named, but have no record.
+        self._is_partial = False  # Whether a read has had fewer than ``r`` up-to-date owners.
 
-    def find_prefix(self, prefix: bytes) -> None:
+    def find(self, given: list[bytes], are_prefixes: bool) -> None:
+        """Select the records of keys or prefixes, with no more nodes than the deletes need."""
+        may_lower = self._r is None
+        while True:
+            try:
+                if not are_prefixes:
+                    self._find_keys(given)
+                for prefix in given if are_prefixes else ():
+                    self._find_prefix(prefix)
+                return
+            except QuorumNotMet:
+                if not (may_lower and self._lower_quorum()):
+                    raise
+
+    def _lower_quorum(self) -> bool:
+        """Ask for one replica less, unless the deletes are strict or need as many themselves."""
+        table, options = table_named(self._client, self._table.name), self._write_options
+        r = self._r or table.r
+        is_sloppy = table.sloppy if options["sloppy"] is None else options["sloppy"]
+        if table.resolution == "atomic" or not is_sloppy or r <= (options["w"] or table.w):
+            return False
+        self._r, self._is_partial = r - 1, True
+        return True
+
+    def _find_prefix(self, prefix: bytes) -> None:
         """Select all records of the keys that begin with a prefix."""
         listing = Listing(self._table.name, prefix, self._r, self._write_options["sloppy"])
         with printed_warnings():
@@ -61,7 +88,7 @@ class BulkDelete:
                 )
                 self._select(listing.read_page(page))
 
-    def find_keys(self, keys: list[bytes]) -> None:
+    def _find_keys(self, keys: list[bytes]) -> None:
         """Select all records of these keys."""
         with printed_warnings():
             for start in range(0, len(keys), BATCH_SIZE):
@@ -89,6 +116,11 @@ class BulkDelete:
         keys = list(dict.fromkeys(key for key, _ in records))
         if self._missing:
             out.note(f"not found: {counted(len(self._missing), 'key')} {_examples(self._missing)}")
+        if not records and self._is_partial:
+            raise QuorumNotMet(
+                f"{NOTHING_DELETED}: too few owners are available, and those that responded have "
+                "no such key"
+            )
         if not records:
             raise NotFound(f"{NOTHING_DELETED}: table {name!r} has no such key")
         amount = counted(len(keys), "key")
@@ -103,7 +135,10 @@ class BulkDelete:
         require_consent(question, yes, refusal, has_read_stdin=has_read_stdin)
         self._delete(records)
         missing = [bytes_document(key) for key in self._missing]
-        out.json({"outcome": "ok", "keys": len(keys), "records": len(records), "missing": missing})
+        counts = {"keys": len(keys), "records": len(records)}
+        out.json({"outcome": "ok", **counts, "missing": missing, "partial_read": self._is_partial})
+        if self._is_partial:
+            out.note(PARTIAL_READ_NOTE)
         out.line(f"ok: {amount} deleted")
 
     def _delete(self, records: list[RecordId]) -> None:
@@ -112,6 +147,7 @@ class BulkDelete:
             batch = records[start : start + BATCH_SIZE]
             results = self._table.delete_many(batch, return_exceptions=True, **self._write_options)
             errors = [result for result in results if isinstance(result, KvorumError)]
+            self._is_partial |= any(isinstance(one, Stored) and one.partial_read for one in results)
             deleted += len(batch) - len(errors)
             if not deleted and all(isinstance(error, Refused) for error in errors):
                 raise errors[0]

@@ -7,8 +7,8 @@ siblings, which is how a user merges them by hand.
 
 import json
 import sys
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from msgspec import to_builtins
@@ -20,6 +20,7 @@ from kvorum.admin.json_views import (
     text_document,
 )
 from kvorum.bounded_input import read_file, read_stream
+from kvorum.cli.data.read_warnings import PARTIAL_READ_NOTE
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -43,9 +44,9 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.error_handling import NotFound, using
 from kvorum.cli.framework.output import acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import BadParameter, MissingParameter, Verbatim
-from kvorum.client.arguments import JSON, put_options
-from kvorum.client.ops.requests import make_change
-from kvorum.client.results import Found, Sibling, Stored, live_versions, oldest_first
+from kvorum.client.arguments import JSON, put_options, table_name
+from kvorum.client.ops.requests import make_change, make_get
+from kvorum.client.results import Found, Sibling, Stored, after_read, live_versions, oldest_first
 from kvorum.client.sync_client import Client
 from kvorum.config import VALUE_BYTES_LIMIT
 from kvorum.errors import (
@@ -115,6 +116,7 @@ class WriteOptions(NamedTuple):
 
 
 DEFAULT_WRITE_OPTIONS: Final = WriteOptions()
+WRITE_BLINDLY: Final = "--blind to write without reading first"
 SEVERAL_KEYS: Final = "To delete several keys, use --prefix or --stdin"
 COUNTER_USAGE: Final = (
     "a counter is changed by adding exactly one number. To reset it to 0, use `kvorum delete KEY`"
@@ -296,11 +298,9 @@ def put(
         replaced: tuple[Sibling, ...] = ()
         causal_context = context_from_text(context) if context is not None else None
         reads_first = not blind and context is None and not if_absent
+        found = None
         if reads_first:
-            with explaining_read_failure(
-                client, record.table, "--blind to write without reading first"
-            ):
-                found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+            found = read_before_write(client, record, r, write, WRITE_BLINDLY)
             causal_context = found.context
             replaced = tuple(sibling for sibling in found.siblings if sibling.value is not None)
         options = {"ttl_seconds": ttl_seconds, "content_type": content_type, **write._asdict()}
@@ -313,7 +313,7 @@ def put(
                 raise
             # An atomic table takes a context as a condition, which the user has not asked for.
             stored = table.set(key, data, sort_key=sort_key, **options)
-        show_stored(record.key, stored, client.topology)
+        show_stored(record.key, after_read(stored, found), client.topology)
     if len(replaced) > 1:
         out.note(f"replaced {len(replaced)} siblings")
 
@@ -408,10 +408,7 @@ def delete(
             )
         with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
             deletion = BulkDelete(client, table, r, write._asdict())
-            if stdin:
-                deletion.find_keys(given)
-            for prefix in given if prefixes else ():
-                deletion.find_prefix(prefix)
+            deletion.find(given, are_prefixes=not stdin)
             deletion.run(yes, has_read_stdin=stdin)
         return
     if key is None:
@@ -437,17 +434,17 @@ def _delete_record(
 ) -> None:
     key, sort_key = record.keys
     table = client.table(record.table)
+    found = None
     if context is not None:
         causal_context = context_from_text(context)
     elif blind:
         causal_context = b""
     else:
-        with explaining_read_failure(
-            client, record.table, "--context CONTEXT to delete without reading first"
-        ):
-            found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
-        _warn_if_possibly_stale(found)
-        if not found.values:
+        alternative = "--context CONTEXT to delete without reading first"
+        found = read_before_write(client, record, r, write, alternative)
+        # Without a read quorum, the value may be on an owner that has not responded.
+        if not found.values and not (r is None and _lacks_quorum(client, record.table, found)):
+            _warn_if_possibly_stale(found)
             raise NotFound(f"{record} has no value to delete{_fallback_caveat(found)}")
         causal_context = found.context
     try:
@@ -457,7 +454,11 @@ def _delete_record(
             raise
         # As in ``put``, the command's own read is not a condition.
         stored = table.delete(key, sort_key=sort_key, **write._asdict())
-    show_stored(record.key, stored, client.topology)
+    show_stored(record.key, after_read(stored, found), client.topology)
+
+
+def _lacks_quorum(client: Client, table: str, found: Found) -> bool:
+    return found.may_miss_acknowledged and len(found.replicas) < table_named(client, table).r
 
 
 Elements = Annotated[
@@ -575,8 +576,7 @@ def remove_elements(
     elif blind:
         change = with_option(set_change(JSON, (), map(read_value, texts)), REMOVE_EQUAL_JSON)
     if not blind:
-        with explaining_read_failure(client, record.table, "--blind to remove without reading"):
-            found = client.table(record.table).get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+        found = read_before_write(client, record, r, write, "--blind to remove without reading")
         if kind == "map":
             names = {unpack_field(field)[0] for field in found.data}
             missing = [text for text in texts if typed_bytes(text) not in names]
@@ -590,6 +590,8 @@ def remove_elements(
         out.note(f"nothing was removed from {record}. {SEVERAL_KEYS}")
     document = to_builtins(stored_document(record.key, stored, client.topology))
     out.json(document | {"missing": [text_document(text) for text in missing]})
+    if stored.partial_read:
+        out.note(PARTIAL_READ_NOTE)
     out.line(f"ok: {acks_text(client.topology, stored.acks)}")
 
 
@@ -645,14 +647,17 @@ def _reject_constant(constant: str) -> None:
     raise ValueError(constant)
 
 
-@contextmanager
-def explaining_read_failure(client: Client, table: str, alternative: str) -> Iterator[None]:
-    """Explain a failed read quorum before a write, and suggest options that skip the read.
+def read_before_write(
+    client: Client, record: RecordName, r: int | None, write: WriteOptions, alternative: str
+) -> Found[bytes]:
+    """Read the versions that a write will replace. If that fails, suggest ``alternative``.
 
     Nothing is suggested for an atomic table, because its reads and writes need the same majority.
     """
+    table = table_name(record.table)
+    get = make_get(table, *record.keys, r, write.sloppy)
     try:
-        yield
+        return client.runtime.run(get.before_write(write.w or 0))
     except QuorumNotMet as error:
         text = f"the read before the write failed: {error}"
         with suppress(KvorumError):  # If the kind of table is unknown, give no advice.
@@ -691,4 +696,6 @@ def check_exclusive_write_options(
 
 def show_stored(key: str, stored: Stored, topology: Topology) -> None:
     out.json(stored_document(key, stored, topology))
+    if stored.partial_read:
+        out.note(PARTIAL_READ_NOTE)
     out.line(f"ok: {acks_text(topology, stored.acks)}")

@@ -1,13 +1,19 @@
-"""Prints the client's warnings about incomplete listings and ranges."""
+"""Prints the client's warnings about incomplete reads."""
 
 import sys
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from kvorum.cli.framework.output import out
 from kvorum.cli.framework.stdio import write_line
 from kvorum.errors import IncompleteReadWarning
+
+PARTIAL_READ_NOTE: Final = (
+    "too few up-to-date owners could be read before the write, so a value that only the other "
+    "owners have may survive it"
+)
 
 
 @contextmanager

@@ -6,12 +6,15 @@ from msgspec import to_builtins
 
 from kvorum.admin.json_views import context_from_text, found_document, member_name, stored_document
 from kvorum.cli.data.key_commands import (
+    WRITE_BLINDLY,
     Blind,
     Context,
+    WriteOptions,
     check_exclusive_write_options,
-    explaining_read_failure,
     no_value_error,
+    read_before_write,
 )
+from kvorum.cli.data.read_warnings import PARTIAL_READ_NOTE
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -72,10 +75,10 @@ def trace_put(
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         causal_context = context_from_text(context) if context is not None else None
         if context is None and not blind:
-            with explaining_read_failure(
-                client, record.table, "--blind to write without reading first"
-            ):
-                causal_context = client.table(record.table).get(key, sort_key=sort_key, r=r).context
+            found = read_before_write(client, record, r, WriteOptions(w), WRITE_BLINDLY)
+            if found.may_miss_acknowledged or found.fallback_read:
+                out.note(PARTIAL_READ_NOTE)
+            causal_context = found.context
         trace = client.trace(
             record.table,
             key,

@@ -291,9 +291,11 @@ class RowWriter:
 
     def _get(self, row: Row) -> Request[Any] | KvorumError:
         try:
-            return make_get(self._table, row.key, row.sort_key, None, None)
+            get = make_get(self._table, row.key, row.sort_key, None, None)
         except KvorumError as error:
             return error
+        # A counter is set by adding the difference, which an outdated total would make wrong.
+        return get if self._has_counters else get.before_write(0)
 
     def _put(self, row: Row, value: RowValue, context: bytes | None) -> Request[Any] | KvorumError:
         try:

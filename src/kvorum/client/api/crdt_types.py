@@ -488,6 +488,9 @@ class AnySet(AnyElements[V]):
     def _contents(self, found: Found[V]) -> set[V]:
         return elements_of(self._checked(found))
 
+    def _get_before_removal(self) -> requests.Get[V]:
+        return requests.make_get(*self.place, None, None, self._values).before_write(0)
+
     def _until(self, deadline: int, put: requests.Put[Any]) -> requests.Put[Any]:
         """Give a change the time that is left of its call's timeout."""
         put.timeout = deadline - self._runtime.now()
@@ -550,7 +553,7 @@ class Set(AnySet[V], MutableSet[V]):
         remove = list(checked_elements("remove", remove))
         deadline = self._runtime.now() + self._runtime.timeout_us
         if remove:
-            found = self._checked(self._runtime.run(self._get(None)))
+            found = self._checked(self._runtime.run(self._get_before_removal()))
             change = _removals_of(found, self._values, remove) + change
         if not change and ttl_seconds is None:
             return None
@@ -798,7 +801,7 @@ class AsyncSet(AnySet[V]):
         runtime = self._runtime
         if not remove and not runtime.unsent_set_changes:
             return b""
-        get = requests.make_get(*self.place, None, None, self._values)
+        get = self._get_before_removal()
         place = (self._table, get.partition_key, get.sort_key)
         with runtime.unsent_set_changes.setdefault(place, Turns(are_instant=True)).join() as turn:
             removals = b""

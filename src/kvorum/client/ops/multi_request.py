@@ -31,7 +31,7 @@ from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
-from kvorum.client.results import Stored, live_versions
+from kvorum.client.results import Found, Stored, after_read, live_versions
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Throttled
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, READ_FIRST
 
@@ -96,9 +96,9 @@ class Update(Generic[V]):
         # All puts of this update. The session remembers their ids until the update ends.
         self.puts: list[Put[Any]] = []
         self._put_in_doubt: Put[V] | None = None  # The last put, if its outcome is unknown.
-        self._merged_ids: tuple[bytes, ...] = ()  # The put ids of the versions that it replaces.
+        self._found: Found[V] | None = None  # The versions that the last put replaces.
         self._get = get  # The update's first get request. Later reads are made with copies of it.
-        self.request: Get[V] | Put[V] = get
+        self.request: Get[V] | Put[V] = get.before_write(options.w)
 
     def advance(self, is_in_time: bool = True, has_time_left: bool = True) -> bool:
         """Process the finished ``request`` and prepare the next one. Returns False at the end.
@@ -145,16 +145,18 @@ class Update(Generic[V]):
 
         A put that the read has found is resent too, so that the response confirms the quorum.
         """
+        assert self._found is not None
+        merged_ids = self._found.put_ids
         return (
             not found_ids
             or put.put_id in found_ids
-            or any(put_id in self._merged_ids for put_id in found_ids)
+            or any(put_id in merged_ids for put_id in found_ids)
         )
 
     def _prepare_put(self, request: Get[V]) -> None:
         found = request.outcome()
         self._attempts -= 1
-        self._merged_ids = found.put_ids
+        self._found = found
         table, key, sort_key = request.table, request.partition_key, request.sort_key
         context = found.context
         merged = self._merge(found.values)
@@ -192,7 +194,7 @@ class Update(Generic[V]):
                 "internal error in kvorum: update() did not write after a successful read; "
                 "please report this bug"
             )
-        return request.outcome()
+        return after_read(request.outcome(), self._found)
 
     def _check_doubt(self, error: KvorumError) -> None:
         """Raise ``OutcomeUnknown`` instead of ``error`` if an earlier put may have been applied."""

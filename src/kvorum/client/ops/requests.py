@@ -43,19 +43,23 @@ from kvorum.overrides import override
 from kvorum.wire.client_frames import (
     ACK_BYTES,
     ANY_VALUE,
+    BEFORE_WRITE,
     CHANGE,
     DEFAULT,
     FAILURE_HEAD_BYTES,
     FOLLOWS,
     GET_OK_HEAD_BYTES,
+    PARTIAL_READ,
     PUT_OK_HEAD_BYTES,
     READ_FIRST,
     REPEATABLE,
+    REPORT_READ,
     RESENT,
     RESOLUTION_SHIFT,
     TOMBSTONE,
     TOUCH,
     WHOLE_RECORD,
+    WRITE_QUORUM_SHIFT,
     following,
     get_frame,
     iter_acks,
@@ -290,7 +294,7 @@ class Request(Generic[T]):
 
 
 class Get(Request[Found[V]]):
-    __slots__ = ("answer_bytes", "codec", "r", "sloppy", "sort_key")
+    __slots__ = ("answer_bytes", "codec", "flags", "r", "sloppy", "sort_key")
 
     def __init__(
         self,
@@ -306,16 +310,33 @@ class Get(Request[Found[V]]):
         self.sort_key = sort_key
         self.r = r
         self.sloppy = sloppy
+        self.flags = 0
         self.answer_bytes = 0
 
+    def before_write(self, w: int) -> Get[V]:
+        """Let this get need no more nodes than the write that follows it, and return the get.
+
+        ``w`` is 0 for the table's setting. An explicit ``r`` remains a requirement.
+        """
+        flags = BEFORE_WRITE | w << WRITE_QUORUM_SHIFT
+        if not self.r and flags <= 0xFF:
+            self.flags = flags
+        return self
+
     def clone(self) -> Get[V]:
-        """Return a new request that reads the same record again."""
+        """Return a new request that reads the same record again, with the full quorum."""
         return Get(self.table, self.partition_key, self.sort_key, self.r, self.sloppy, self.codec)
 
     @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         return get_frame(
-            number, 0, self.table_id, self.partition_key, self.sort_key, self.r, self.sloppy
+            number,
+            self.flags,
+            self.table_id,
+            self.partition_key,
+            self.sort_key,
+            self.r,
+            self.sloppy,
         )
 
     @override
@@ -440,6 +461,8 @@ class Put(Request[Stored[V]]):
             self.first_sent = max(0, self.first_sent_at + connection.clock_offset)
             self.first_sent_to = connection.start_id
         flags = self.flags | REPEATABLE if self.repeatable else self.flags
+        if flags & (READ_FIRST | TOMBSTONE):
+            flags |= REPORT_READ
         first_sent, lifetime = self.first_sent, 0
         if self.expiry:
             lifetime = code_at_most(self.expiry - first_sent)
@@ -632,7 +655,9 @@ def decode_stored(payload: bytes, put_id: bytes, value: V | None = None) -> Stor
     if len(payload) != context_start + context_length:
         raise MessageInvalid("the length of a put response does not match its header")
     acks = _acks_of(payload[PUT_OK_HEAD_BYTES:context_start])
-    return Stored(payload[context_start:], acks, w, coordinator, put_id, value, siblings)
+    context, is_partial = payload[context_start:], w & PARTIAL_READ != 0
+    w &= ~PARTIAL_READ
+    return Stored(context, acks, w, coordinator, put_id, value, siblings, is_partial)
 
 
 # Cached because a cluster produces only a few distinct lists of acks. Errors are not cached.

@@ -19,6 +19,9 @@ Not every response counts toward ``r``:
 - A substitute on the machine of another responding node adds nothing, as for a put
   (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue.
 
+A read that prepares a write to a sloppy table must not need more nodes than the write. If ``w`` is
+below ``r`` and the read would be refused, it lowers its quorum instead, at most down to ``w``.
+
 This module does not know what is being read. Subclasses of ``QuorumRead`` send the requests, merge
 the responses and build the result: ``get.py`` for one key, and ``features/ranges/range_read.py``
 for a chunk of a range.
@@ -30,6 +33,7 @@ from abc import abstractmethod
 from enum import Enum
 from typing import Final
 
+from kvorum.durations import UNRESPONSIVE_AFTER
 from kvorum.fault_points import NO_FAULTS
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import Resolution
@@ -121,7 +125,7 @@ class QuorumRead(ReplyHandler):
         "answered", "catching_up", "client", "core", "counted", "env", "failed", "generation",
         "has_waited", "key", "local_state", "partition_key", "queried", "r", "refused",
         "remote_state", "replicas", "request", "requested_r", "sloppy", "started_at", "table",
-        "unqueried_owners", "was_unfilled",
+        "unqueried_owners", "was_unfilled", "write_quorum",
     )  # fmt: skip
 
     def __init__(
@@ -146,6 +150,8 @@ class QuorumRead(ReplyHandler):
         self.replicas = replicas
         self.requested_r = r
         self.r = r if r < replicas.n else replicas.n
+        # The ``w`` of the write that this read prepares, or 0 for an ordinary read.
+        self.write_quorum = 0
         self.sloppy = table.sloppy
         self.table = table
         # The partition's reap generation, which increases before tombstones are removed. Only
@@ -442,8 +448,24 @@ class QuorumRead(ReplyHandler):
         if self.sloppy:
             unqueried |= self.replicas.substitute_mask & ~self.queried
         missing = self.replicas.missing_for_read(not_failed | unqueried, self.r)
-        if missing > 0 and (self.has_waited or not self.wait_for_unreachable(missing)):
+        if missing > 0:
+            self._on_shortage(missing)
+
+    def _on_shortage(self, missing: int) -> None:
+        """Wait once for unreachable members, and then lower the quorum or refuse the read."""
+        may_lower = self.sloppy and 0 < self.write_quorum < self.r
+        # During a long outage, waiting would only delay every write.
+        skips_wait = self.has_waited or (may_lower and self._is_long_outage)
+        if not skips_wait and self.wait_for_unreachable(missing):
+            return
+        if not may_lower:
             self.refuse("too few of the key's owners are available")
+            return
+        self.r -= 1
+        if self.is_quorum(self.counted):
+            self.on_quorum()
+        else:
+            self.check_quorum()
 
     def on_quorum(self) -> None:
         """Hook: enough replicas in this region have responded, so deliver the result.
@@ -537,6 +559,16 @@ class QuorumRead(ReplyHandler):
         return sum(other.bit for other in self.replicas.by_member.values() if other.link.is_overdue)
 
     @property
+    def _is_long_outage(self) -> bool:
+        """Whether all failed owners have been down for longer than a reconnection takes."""
+        limit = self.env.now - UNRESPONSIVE_AFTER.us
+        return all(
+            0 < owner.link.down_since < limit
+            for owner in self.replicas.other_owners
+            if self.failed & owner.bit
+        )
+
+    @property
     def _is_isolated(self) -> bool:
         """Whether ``r`` is 1 and this node cannot reach any other owner.
 
@@ -545,6 +577,16 @@ class QuorumRead(ReplyHandler):
         return self.r == 1 and self.replicas.is_isolated()
 
     # Describing the outcome.
+
+    @property
+    def is_lowered(self) -> bool:
+        """Whether the read has lowered its quorum, so that its write can go ahead."""
+        return self.r < self.requested_r and self.r < self.replicas.n
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether fewer up-to-date owners have responded than were requested."""
+        return self.is_lowered or count_bits(self.counted & self.replicas.owner_mask) < self.r
 
     def response_flags(self) -> int:
         """Return the flags for the response.
@@ -555,6 +597,7 @@ class QuorumRead(ReplyHandler):
         flags = 0 if self.table.resolution is SIBLINGS else RESPONSE_FLAGS[self.table.resolution]
         if (
             not self.is_quorum(self.counted)
+            or self.is_lowered
             or (replicas.passed and self.r >= replicas.n)
             or (replicas.can_be_replaced and self._is_isolated)
         ):
@@ -574,6 +617,8 @@ class QuorumRead(ReplyHandler):
     def refusal_text(self, why: str) -> str:
         """Return the error text for a read that has not reached its quorum."""
         text = f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+        if self.is_lowered:
+            text = f"{why} ({self.counted.bit_count()} responded, and the write needs w={self.r})"
         if count_bits(self.counted) >= self.r and not self.is_quorum(self.counted):
             text += "; nodes on one machine count only once"
         return text

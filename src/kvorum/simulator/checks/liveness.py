@@ -225,7 +225,7 @@ class LivenessChecker:
         request = operation.request
         if isinstance(request, Put):
             needed = request.options.w or operation.table.w
-            if request.flags & READ_FIRST:
+            if request.flags & READ_FIRST and not operation.table.sloppy:
                 needed = max(needed, operation.table.r)
         elif isinstance(request, Get):
             needed = request.r or operation.table.r

@@ -98,6 +98,10 @@ class WriteOrderChecker:
     def _must_replace(self, later: Write, earlier: Write) -> bool:
         quorums_overlap = later.table.r + earlier.w > self._world.plan.n
         is_due = later.read_first and later.client == earlier.client and quorums_overlap
+        # Such a write needs only ``w`` nodes, but must say so if it has not read ``r`` owners.
+        may_read_fewer = later.table.sloppy and later.w < later.table.r
+        if may_read_fewer and self._results[later].partial_read:
+            return False
         return is_due and not self._is_reaped(earlier)
 
     def _is_reaped(self, write: Write) -> bool:

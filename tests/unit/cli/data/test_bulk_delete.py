@@ -59,7 +59,13 @@ def test_keys_from_standard_input_are_deleted_and_missing_ones_reported(terminal
     feed(monkeypatch, b"tmp:1\r\n\ntmp:two words\ntmp:1\n\xff\ntmp")
     assert table.run("delete", "--stdin", "--yes", "--json") == 0
     missing = [{"base64": "/w=="}]
-    assert terminal.document() == {"outcome": "ok", "keys": 3, "records": 4, "missing": missing}
+    assert terminal.document() == {
+        "outcome": "ok",
+        "keys": 3,
+        "records": 4,
+        "missing": missing,
+        "partial_read": False,
+    }
     assert table.listed_keys() == {"tmp:2", "kept"}
     feed(monkeypatch, b"")
     assert table.run("delete", "--stdin", "--yes") == NOT_FOUND

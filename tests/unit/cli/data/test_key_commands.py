@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 import kvorum
+from kvorum.cli.data import key_commands
 from kvorum.client.results import Found
 from kvorum.errors import QuorumNotMet
 from kvorum.wire.client_frames import FALLBACK_READ, FOUND, MAY_MISS
@@ -86,7 +87,7 @@ def test_missing_key_message_warns_if_too_few_owners_responded(
     command: str, known: int, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = Found([], b"", known | MAY_MISS | FALLBACK_READ, 4, (4, 5))
-    monkeypatch.setattr(kvorum.Table, "get", lambda *_, **__: found)
+    monkeypatch.setattr("kvorum.client.ops.requests.decode_found", lambda *_: found)
     assert terminal.run(command, "k") == 3
     assert "a fallback node was read instead" in terminal.stderr
     assert_mentions(terminal.stderr, "catching up")
@@ -101,7 +102,7 @@ def test_only_a_given_context_makes_a_write_to_a_busy_atomic_key_fail(
 ) -> None:
     client = cluster.client()
     client.create_table("busy", resolution="atomic")
-    table, get = client.table("busy"), kvorum.Table.get
+    table, get = client.table("busy"), key_commands.read_before_write
     table.set("k", b"first")
 
     def get_and_be_overtaken(*arguments: Any, **options: Any) -> Found[bytes]:
@@ -109,11 +110,12 @@ def test_only_a_given_context_makes_a_write_to_a_busy_atomic_key_fail(
         table.set("k", b"other")
         return found
 
-    monkeypatch.setattr(kvorum.Table, "get", get_and_be_overtaken)
+    monkeypatch.setattr(key_commands, "read_before_write", get_and_be_overtaken)
     outdated = table.get("k").context_text
+    table.set("k", b"second")
     assert terminal.run(*command, "--table", "busy", f"--context={outdated}") == 1
     assert terminal.run(*command, "--table", "busy") == 0
-    assert get(table, "k").value == value
+    assert table.get("k").value == value
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])
