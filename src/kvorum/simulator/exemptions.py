@@ -4,7 +4,7 @@ Each exemption is either a ``Limit``, which no design avoids and which the manua
 ``KnownFault``, which should be fixed. The fix of a fault removes its entry and its excuse.
 
 A checker first finds a violation, and only then asks whether an exemption covers that key at that
-time. ``checks/data_loss.py`` answers this for lost disks. A run counts the uses of each exemption.
+time. ``checks/data_loss.py`` answers this for lost data. A run counts the uses of each exemption.
 
 A condition in a checker needs no entry if it only states what the guarantee is. To tell the two
 apart, ask whether a user who saw the accepted result would be worse off than on a healthy cluster
@@ -55,8 +55,12 @@ class Exemption(Enum):
         "limitations.md#after-several-faults-at-once",
         "Table settings, users and the topology can be lost too",
     )
-    # A write whose partition has moved to nodes without disks, which have all stopped since. Also a
-    # request that fails for lack of disks.
+    # A read of all owners of a key, or a backup, that waits for a member whose departure was lost.
+    FORGOTTEN_DEPARTURE = Limit(
+        "limitations.md#after-several-faults-at-once",
+        "a node that had left counts as a member that is down",
+    )
+    # A write whose partition has moved to nodes without disks, which have all stopped since.
     MEMORY_ENGINE = Limit(
         "operate/engines.md#storage-engines", "The node loses all data when it stops"
     )
@@ -161,6 +165,10 @@ class Exemption(Enum):
     FAILED_REQUEST = Limit(
         "operate/availability.md#availability",
         "A write that is in progress when a failure begins can have an unknown outcome",
+    )
+    # A write that asks for disks, in a cluster that has nodes with the memory engine.
+    TOO_FEW_DISKS = Limit(
+        "operate/engines.md#storage-engines", "Tables must have the durability `none`"
     )
     # A request that fails on a node which has reached one of its limits.
     OVERLOAD = Limit(

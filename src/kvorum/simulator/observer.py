@@ -6,6 +6,8 @@ The base class ignores all events, which is what the in-process cluster of ``kvo
 
 from typing import TYPE_CHECKING
 
+from kvorum.simulator.runtime.ledger import Loss
+
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.connections import SimulatedInboundConnection
     from kvorum.simulator.runtime.machine import Machine
@@ -50,8 +52,5 @@ class SimulationObserver:
         A replica is initialized once it has learned the partition's reap generation.
         """
 
-    def on_restored(self, machine: "Machine", taken_at: int) -> None:
-        """Called when a disk has been restored from a backup that was taken at ``taken_at``."""
-
-    def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
-        """Called when a disk has lost a key, or everything written after ``since``."""
+    def on_loss(self, machine: "Machine", loss: Loss) -> None:
+        """Called when a machine has entered a loss into the ledger."""

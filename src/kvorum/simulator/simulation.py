@@ -26,7 +26,7 @@ from kvorum.model.placement.rebalance import on_separate_machines
 from kvorum.simulator.checks.damage import find_remaining_damage
 from kvorum.simulator.checks.data_loss import DataLoss
 from kvorum.simulator.checks.expiry import ExpiryChecker
-from kvorum.simulator.checks.forgetting import check_forgotten_members, excuse_only_copies
+from kvorum.simulator.checks.forgetting import check_forgotten_members
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.checks.lag import LagChecker
@@ -38,6 +38,7 @@ from kvorum.simulator.checks.wiped_region import WipedRegionChecker
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan
+from kvorum.simulator.runtime.ledger import Ledger
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.runtime.network import Network
 from kvorum.simulator.runtime.process import ALIVE
@@ -124,6 +125,7 @@ class World:
         self.schedule = Schedule(plan.seed, trace)
         self.failures: list[str] = []
         self.exemptions = ExemptionLog()
+        self.ledger = Ledger()
         self.data_loss = DataLoss(self)
         self.counts: Counter[str] = Counter()
         self.counters: Counter[str] = Counter()  # The sums of the node counters of all processes.
@@ -263,12 +265,11 @@ class World:
         self.topologies_seen[document] = topology
         known, holders = self._topologies.get(topology.epoch, (document, {}))
         if known != document:
-            if any(not holder.has_forgotten(at) for holder, at in holders.items()):
+            if not self.exemptions.use(self.data_loss.of_topology(topology.epoch)):
                 self.fail(
                     f"forked: two different topologies have been applied for epoch {topology.epoch}"
                 )
             else:
-                self.exemptions.use(Exemption.LOST_METADATA)
                 self._replace_lost_topology(topology)
             holders = {}
         process = machine.process
@@ -391,7 +392,7 @@ class World:
 
     def agrees_since(self, at: int) -> bool:
         """Return whether all running nodes have been using the newest topology since ``at``."""
-        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
+        holders = self.holders_of_topology(self.ring.epoch)
         # Checking when a node applied the topology is not enough, so also check the version (epoch)
         # that the node has now. A node without a disk falls back to the initial topology when it
         # restarts.
@@ -400,32 +401,26 @@ class World:
             for process in self.running
         )
 
-    @property
-    def has_lost_topology(self) -> bool:
-        """Whether every node that had the newest topology has lost it."""
-        _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
-        return all(machine.has_forgotten(at) for machine, at in holders.items())
+    def holders_of_topology(self, epoch: int) -> dict[Machine, int]:
+        """Return the machines that have stored the topology of an epoch, and when each did."""
+        return self._topologies.get(epoch, (b"", {}))[1]
 
-    @property
-    def has_lost_removals(self) -> bool:
-        """Whether a region was declared lost, but no member has the topology that says so."""
-        return bool(self.ring.topology.removals) and self.has_lost_topology
+    def topology_for_new_disk(self, machine: Machine) -> Topology:
+        """Return the topology with which an operator starts a node after replacing its disk.
 
-    @property
-    def awaits_former_member(self) -> bool:
-        """Whether lost disks have left all nodes with a topology from before a departure."""
-        left = [machine.member for machine in self.all_machines.values() if machine.has_left]
-        return any(machine.destroyed_at >= 0 for machine in self.machines.values()) and any(
-            all(process.node.ring.member(member) is not None for process in self.running)
-            for member in left
-        )
+        If every node has lost the topology that declared a region lost, this is a saved copy of it.
+        """
+        if self.ring.topology.removals and self.exemptions.use(self.data_loss.of_topology()):
+            return self.ring.topology
+        return machine.topology
 
     def depart(self, machine: Machine) -> None:
         """Record that a member has left the cluster and stopped."""
         self.machines.pop(machine.member, None)
         self.count("members left")
         if machine.is_forgotten:
-            excuse_only_copies(machine)  # It has accepted writes until it learned of its removal.
+            # It has accepted writes until it learned of its removal.
+            self.data_loss.on_forgotten(machine)
 
     def add_client(
         self, knows_all: bool = False, only: int = 0, region: str | None = None

@@ -119,7 +119,7 @@ def record_damaged_on_the_preferred_owner(scene):
     # Count the copies of all owners, of which the response to the put has named only two.
     history = scene.world.history
     for member in scene.owners:
-        if scene.world.machines[member].destroyed_at < 0:
+        if not scene.world.ledger.losses(scene.world.machines[member], None):
             history.record_owner_copy(history.keys[key].versions[0], scene.world.machines[member])
 
 

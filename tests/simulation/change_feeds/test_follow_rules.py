@@ -284,7 +284,7 @@ def is_delivery_forgotten(world: World) -> bool:
     assert world.follow is not None
     (consumer,) = world.follow.consumers
     (key,) = consumer.copy
-    return consumer._is_forgotten(key)
+    return consumer._loss_of(key) is not None
 
 
 def test_seed_with_consumers_is_deterministic() -> None:

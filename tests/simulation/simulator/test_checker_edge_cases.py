@@ -18,7 +18,7 @@ from kvorum.protocol.replicas.partition_state import NOT_READY
 from kvorum.simulator.checks.writability import WritabilityChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.run import run_seed
-from kvorum.simulator.runtime.machine import Damage
+from kvorum.simulator.runtime.ledger import Cause, Loss
 from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
@@ -105,7 +105,7 @@ def test_checker_allows_evicting_a_tombstone_hint_once_the_tombstone_is_purged(
 def test_checker_allows_evicting_a_hint_for_a_dropped_table() -> None:
     """The owners may drop the table after they have confirmed that they have the record."""
     stage, key, fallback, hint = remove_tombstone_everywhere(reaped=False)
-    stage.world.checks.drop_begun["default"] = None
+    stage.world.checks.drop_begun["default"] = 0
     stage.world.history._check_evicted_hint(fallback, key, hint)
     assert stage.world.failures == []
 
@@ -138,7 +138,8 @@ def test_checker_tolerates_record_loss_on_an_in_memory_node_after_hint_eviction(
     for owner in stage.world.ring.owners_of_engine_key(key):
         process = stage.world.process(owner)
         process.machine.volatile = True
-        process.machine.damage.append(Damage(stage.world.schedule.now + (1 if since else -1)))
+        stopped_at = stage.world.schedule.now + (1 if since else -1)
+        stage.world.ledger.record(process.machine, Loss(Cause.MEMORY, stopped_at))
     stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = [] if since else ["hint shed"]
     assert stage.failed_checkers == shed
@@ -171,7 +172,7 @@ def test_only_a_rolled_back_node_may_store_a_deleted_value_again(rolled_back: bo
     process.store.delete(key)
     stage.world.failures.clear()
     if rolled_back:
-        process.machine._destroyed(since=0)
+        process.machine.note_loss(Cause.ROLLBACK)
     stage.world.history._records.clear()
     process.store.put(key, old)
     undead = [] if rolled_back else ["undead"]
@@ -220,7 +221,7 @@ def test_checker_accepts_tombstone_removal_that_a_rolled_back_replica_missed(
     first, second, _ = stage.world.ring.owners_of_engine_key(key)
     process, dropping = stage.world.process(first), stage.world.process(second)
     if rolled_back:
-        process.machine._destroyed(since=0)
+        process.machine.note_loss(Cause.ROLLBACK)
     process.store.put(key, old)
     # A different checker reports the older record, which is not the subject here.
     stage.world.failures.clear()
@@ -236,7 +237,7 @@ def test_checker_lets_reads_omit_deleted_versions_that_a_backup_later_restores()
     history.reap(1, 100)
     history.reap(2, 300)
     for machine in machines:
-        machine.losses.append((200, 400))
+        stage.world.ledger.record(machine, Loss(Cause.ROLLBACK, 400, kept_until=200))
     history.forget_reaps(machines, [], 400)
     assert history.reaped & 3 == 1
     assert [history.reaped_since(moment) & 3 for moment in (250, 400, 401)] == [3, 3, 1]
@@ -247,7 +248,7 @@ def test_previous_owner_remembers_tombstone_removal_after_the_owner_is_rolled_ba
     history = stage.world.history.keys[key]
     owner, keeper, *_ = stage.world.machines.values()
     history.reap(1, 100)
-    owner.losses.append((0, 400))
+    stage.world.ledger.record(owner, Loss(Cause.ROLLBACK, 400, kept_until=0))
     history.forget_reaps([owner], [keeper], 400)
     assert history.reaped & 1, "so no get need show it"
     assert history.brought_back & 1, "but the owner's backup may bring it back"

@@ -10,6 +10,7 @@ from kvorum.simulator.faults.layout_changes import reverse_layout
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
+from kvorum.simulator.runtime.ledger import Cause
 from kvorum.simulator.runtime.machine import SUMMARY_LOSS_PERIOD, UNLIMITED_BYTES, Machine
 from kvorum.storage.damage_report import DamageReport, RepairStage, write_damage_report
 from kvorum.storage.engine import EngineDamaged
@@ -201,6 +202,7 @@ class Faults:
             # A deleted row comes back where reads look, which need not be the conversion's target.
             place = key if process.store.buffer.layout.placement.has_ring_rows else place
         self.touched[key].add(machine.member)
+        machine.note_loss(Cause.MISREAD_ROW, key)
         self._note_lost_source()
         machine.has_damaged_files = True
         if kind == "unreadable change":

@@ -288,9 +288,9 @@ class Run:
 
     def _check_value(self, name, key, value):
         expected = self.expected[name][key]
-        damaged = self._touched_replicas(name, key) | self.faults.lost_logs
         acknowledged, use = 1 if name == "one" else 2, self.world.exemptions.use
-        if value == expected or use(Exemption.LOST_REPLICAS.when(len(damaged) >= acknowledged)):
+        loss = self.world.data_loss.of_synced_copies(self._row_key(name, key), acknowledged)
+        if value == expected or use(loss):
             return
         is_kept = expected is not None and self._is_recoverable(self._row_key(name, key))
         if not use(Exemption.SET_ASIDE_RECORD.when(is_kept)):

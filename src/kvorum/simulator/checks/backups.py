@@ -45,15 +45,12 @@ def check_complete_backup(world: "World", backup: FinishedBackup, is_healed: boo
             if write.acked_at < backup.began_at:
                 world.count("writes checked in backups")
                 if not _contains(history, record, write, backup.began_at):
-                    is_revived = _contains(
-                        history, record, write, backup.began_at, history.brought_back
-                    )
+                    revived = history.brought_back
+                    is_explained = _contains(history, record, write, backup.began_at, revived)
                     world.fail_unless(
                         lost_table(key, write.table.name)
-                        or Exemption.REVIVED_VALUE.when(is_revived)
-                        or Exemption.BACKUP_BELOW_QUORUM.when(
-                            not _is_promised(world, write, is_healed)
-                        ),
+                        or (world.data_loss.of_deletes(history, revived) if is_explained else None)
+                        or world.data_loss.of_quorum(write, 1 if is_healed else write.table.w),
                         write.name,
                         f"backup: a complete backup lacks {write.text}",
                     )
@@ -78,9 +75,10 @@ def check_complete_backup(world: "World", backup: FinishedBackup, is_healed: boo
 
 def is_missing_wrongly(world: "World", write: Addition) -> bool:
     """Return whether a backup should have had a write to a set, map or counter that it lacks."""
-    exemption = Exemption.FAILOVER.when(bool(world.ring.topology.removals))
-    if world.data_loss.has_occurred(write.table_created_at, write.key):
-        exemption = Exemption.BACKUP_BELOW_QUORUM
+    loss = world.data_loss
+    exemption = (
+        loss.of_any_copy(lambda key: key == write.key, write.table_created_at) or loss.of_failover()
+    )
     return not world.exemptions.use(exemption, write.table)
 
 
@@ -88,15 +86,6 @@ def earlier_additions(world: "World", backup: FinishedBackup) -> list[Addition]:
     """Return the writes to sets, maps and counters that were acknowledged before a backup."""
     writes = world.collections.acknowledged if world.collections else []
     return [write for write in writes if write.acked_at < backup.began_at]
-
-
-def _is_promised(world: "World", write: Write, is_healed: bool) -> bool:
-    holders = {
-        copy.machine.member
-        for copy in write.copies
-        if copy.alive and not world.checks.was_lost_with_memory(copy)
-    }
-    return len(holders) >= (1 if is_healed else min(write.table.w, world.plan.n))
 
 
 def _contains(

@@ -12,7 +12,6 @@ from kvorum.protocol.health.survey import stores_records
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.simulator.checks.history import History
-from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -35,9 +34,9 @@ def differences(world: "World", history: History) -> list[str]:
     if not all(request.done for request in world.membership_requests):
         problems.append("a membership change is still pending")
     epoch = world.ring.epoch
-    if world.has_lost_topology:
+    if loss := world.data_loss.of_topology():
         epoch = max((running.node.ring.epoch for running in world.running), default=epoch)
-        world.exemptions.use(Exemption.LOST_METADATA.when(epoch != world.ring.epoch))
+        world.exemptions.use(loss.when(epoch != world.ring.epoch))
     for machine in world.machines.values():
         process = machine.process
         if process is None:

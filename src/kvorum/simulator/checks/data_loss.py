@@ -1,15 +1,24 @@
-"""Decides from the injected faults whether a loss of data excuses a key or a table."""
+"""Decides from the ledger whether a write, a vote, a receipt or a topology may have been lost.
 
-from collections.abc import Container
+A checker that misses something asks this module, and names no exemption for lost data itself. Each
+method ``of_...`` returns the exemption that excuses the loss, or None if the data must have
+survived. ``runtime/ledger.py`` has the losses.
+"""
+
+from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import is_stored_as_voting, raft_state_key, stored_history
 from kvorum.model.cluster.regions import entries_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.keyspace import SPACE_GENERATIONS, SPACE_RECORDS
+from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.simulator.checks.key_history import FOREVER
+from kvorum.simulator.checks.key_history import FOREVER, AcknowledgedCopy, KeyHistory, Write
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.ledger import BUFFERED, SYNCED, Cause
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -30,16 +39,29 @@ def _is_catching_up(process: "Process", groups: RaftGroups, partition: int) -> b
     return history.joined_at != 0 if history.was_voting else not is_voting
 
 
+def _replicas_in(topology: Topology, partition: int) -> set[int]:
+    """Return the members of all regions that own a partition, or take part in its move."""
+    entries = [entries_of(topology, region)[partition] for region in topology.regions]
+    return {member for entry in entries for member in (*entry.owners, *entry.others)}
+
+
 class DataLoss:
-    """Relates the damage that each machine has suffered to the data that it was responsible for."""
+    """Relates the losses of each machine to the data that it was responsible for."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By partition, when it last lost a disk while another replica was catching up.
+        self._ledger = world.ledger
+        # The writes with a copy on a machine that the cluster has removed, and why it has done so.
+        self._abandoned: dict[Write, Exemption] = {}
+        # By partition, when it last lost a store while another replica was catching up.
         self._uncopied_at: dict[int, int] = {}
 
-    def on_disk_lost(self, machine: "Machine") -> None:
+    # Raft logs, with their votes and changes.
+
+    def on_store_lost(self, machine: "Machine") -> None:
         for process in self._world.running:
+            if process.machine is machine:
+                continue
             features = [one for one in process.node.features if isinstance(one, AtomicTables)]
             for groups in (one.groups for one in features):
                 for partition in groups.partitions:
@@ -63,9 +85,7 @@ class DataLoss:
         """Return the machines that have owned or received a partition at any time."""
         world, members = self._world, set[int]()
         for topology in world.topologies_seen.values():
-            for region in topology.regions:
-                entry = entries_of(topology, region)[partition]
-                members.update(entry.owners, entry.others)
+            members |= _replicas_in(topology, partition)
         return [machine for machine in world.all_machines.values() if machine.member in members]
 
     def of_log(self, partition: int, key: bytes = b"", before: int = FOREVER) -> Exemption | None:
@@ -74,7 +94,7 @@ class DataLoss:
         # The region of each damaged replica. A machine has only one replica at a time.
         damaged: dict[int, str] = {}
         for machine in self._replicas(partition):
-            damage = [one for one in machine.damage_to(key) if one.at < before]
+            damage = [one for one in self._ledger.losses(machine, key) if one.at < before]
             if any(one.is_silent for one in damage):
                 return Exemption.ROLLED_BACK_VOTER
             if damage and not machine.is_declared_lost:
@@ -97,9 +117,10 @@ class DataLoss:
         return next(filter(None, map(self.of_log, range(self._world.ring.partitions))), None)
 
     def of_unreadable_atomic_key(self, key: bytes) -> Exemption | None:
-        machines = self._world.all_machines.values()
-        has_rotted = any(one.key == key for machine in machines for one in machine.damage)
+        has_rotted = any(one.key == key for one in self._ledger.all_losses(key))
         return Exemption.CORRUPT_EVERYWHERE.when(has_rotted and bool(self.of_atomic_key(key)))
+
+    # Tables, users and the topology.
 
     def of_table(self, name: str, gone: Container[int] = ()) -> Exemption | None:
         """Return why a table from before the first fault may be known to no member but ``gone``."""
@@ -110,18 +131,213 @@ class DataLoss:
             return Exemption.FAILOVER
         founders = [one for one in world.machines.values() if one.member <= world.plan.members]
         return Exemption.LOST_METADATA.when(
-            self.has_occurred(0) and all(one.damage_to() or one.member in gone for one in founders)
+            bool(self._ledger.all_losses())
+            and all(self._ledger.losses(one) or one.member in gone for one in founders)
         )
 
-    def has_occurred(self, since: int, key: bytes = b"") -> bool:
-        """Return whether any node has lost its disk, or its record of ``key``, since a time."""
+    def of_metadata(self, machine: "Machine", changed_at: int) -> Exemption | None:
+        """Return why a node may lack a change of a table or user that it had confirmed."""
+        return Exemption.LOST_METADATA.when(bool(self._ledger.losses(machine, since=changed_at)))
+
+    def of_topology(self, epoch: int | None = None) -> Exemption | None:
+        """Return why no node has the topology of an epoch, which is the newest one by default."""
+        world = self._world
+        holders = world.holders_of_topology(world.ring.epoch if epoch is None else epoch)
+        return Exemption.LOST_METADATA.when(
+            all(self._ledger.lacks(machine, at) for machine, at in holders.items())
+        )
+
+    def of_departure(self, key: bytes = b"") -> Exemption | None:
+        """Return why all nodes wait for a member that has left. It must own ``key``, if given."""
+        world = self._world
+        waited_for = {machine.member for machine in world.all_machines.values() if machine.has_left}
+        for process in world.running:
+            topology = process.node.ring.topology
+            waited_for &= {member.id for member in topology.members}
+            if key:
+                waited_for &= _replicas_in(topology, world.ring.partition_of_engine_key(key))
+        has_lost_store = any(map(self._ledger.losses, world.machines.values()))
+        return Exemption.FORGOTTEN_DEPARTURE.when(has_lost_store and bool(waited_for))
+
+    # Machines that the cluster has removed with their data.
+
+    def on_forgotten(self, machine: "Machine") -> None:
+        """Give up the writes that asked for one disk, and have that of a forgotten member."""
+        for copy in machine.copies:
+            write = copy.version.write
+            if copy.alive and write.disks_of(write.w) <= 1:
+                copy.alive, self._abandoned[write] = False, Exemption.FORGOTTEN_NODE
+
+    def on_declared_lost(self, machine: "Machine") -> None:
+        """Stop treating the data on this machine as a reason why a write must survive."""
+        for copy in machine.copies:
+            write = copy.version.write
+            if copy in write.copies:
+                write.copies.remove(copy)
+                self._abandoned[write] = Exemption.FAILOVER
+
+    def of_failover(self, until: int = FOREVER) -> Exemption | None:
+        return Exemption.FAILOVER.when(0 <= self._world.lost_regions.declared_at <= until)
+
+    def of_region(self, machine: "Machine") -> Exemption | None:
+        return Exemption.FAILOVER.when(machine.is_declared_lost)
+
+    # Writes and records.
+
+    def of_write(self, write: Write) -> Exemption:
+        """Return why a write is missing, given that none of its acknowledged copies is left."""
+        return self._abandoned.get(write, Exemption.LOST_REPLICAS)
+
+    def of_copy(self, copy: AcknowledgedCopy) -> Exemption | None:
+        """Return why a write may be lost although its node has handed it to new owners."""
+        world, key, member = self._world, copy.version.write.key, copy.machine.member
+        partition = world.ring.partition_of_engine_key(key)
+        seen = list(world.topologies_seen.values())
+        owned_in = [one.epoch for one in seen if member in one.partitions[partition].owners]
+        successors = [world.ring.owners(partition)] if owned_in else []
+        if copy.machine.has_left and self.of_departure():
+            # The current topology is older than the handover, so it does not name the recipients.
+            successors += [
+                entries_of(one, region)[partition].owners
+                for one in seen
+                for region in one.regions
+                if one.epoch > copy.machine.topology.epoch
+            ]
+        if any(
+            member not in owners and self._have_all_lost(owners, key, copy.taken_at)
+            for owners in successors
+        ):
+            return Exemption.LOST_REPLICAS
+        handed_at, owners = world.without_disk.get(partition, (-1, ()))
+        return Exemption.MEMORY_ENGINE.when(
+            copy.taken_at <= handed_at and self._have_all_lost(owners, key, handed_at)
+        )
+
+    def _have_all_lost(self, members: Iterable[int], key: bytes, since: int) -> bool:
+        machines = map(self._world.all_machines.get, members)
+        return all(self._ledger.losses(machine, key, since) for machine in machines)
+
+    def of_synced_copies(self, key: bytes, count: int) -> Exemption | None:
+        """Return why a write may be lost that any ``count`` nodes have synced.
+
+        A refill is no excuse, because a node must keep its old files until it has all their writes.
+        """
+        causes = SYNCED & ~Cause.REFILL | Cause.MISREAD_ROW
         machines = self._world.all_machines.values()
-        return any(since <= one.at for each in machines for one in each.damage_to(key))
+        struck = [one for one in machines if self._ledger.losses(one, key, causes=causes)]
+        return Exemption.LOST_REPLICAS.when(len(struck) >= count)
+
+    def of_replication(self, key: bytes, sent_at: int) -> Exemption | None:
+        """Return why a region may lack a write that is older than its replication lag."""
+        return Exemption.LOST_REPLICAS.when(bool(self._ledger.all_losses(key, sent_at)))
+
+    def of_record(self, key: bytes) -> Exemption | None:
+        """Return whether a record is corrupt on some owner, and intact on none."""
+        world = self._world
+        stored = [world.all_machines[owner].stored(key) for owner in world.owners_of(key)]
+        return Exemption.CORRUPT_EVERYWHERE.when(b"" in stored and not any(stored))
 
     def unnoticed(self, key: bytes, since: int) -> Exemption | None:
         """Return whether a key's replica may lack a write of the time ``since`` unknowingly."""
         replicas = self._replicas(self._world.ring.partition_of_engine_key(key))
-        damage = [one for machine in replicas for one in machine.damage_to(key) if one.at >= since]
+        damage = [one for machine in replicas for one in self._ledger.losses(machine, key, since)]
         if any(one.is_silent for one in damage):
             return Exemption.ROLLED_BACK_VOTER
-        return Exemption.CORRUPT_EVERYWHERE.when(all(one.damage_to(key, since) for one in replicas))
+        return Exemption.CORRUPT_EVERYWHERE.when(
+            all(self._ledger.losses(one, key, since) for one in replicas)
+        )
+
+    def may_lack_synced_writes(self, machine: "Machine") -> bool:
+        """Return whether a machine's current files were rolled back, or have had a damaged log."""
+        losses = self._ledger.losses(machine)
+        return bool(losses) and losses[-1].cause in Cause.ROLLBACK | Cause.DAMAGED_LOG
+
+    # Deleted values, and records that are set aside.
+
+    def of_reap(self, machine: "Machine", reaped_at: int) -> Exemption | None:
+        """Return why a node may not know that a tombstone has been removed."""
+        is_lost = self._ledger.lacks(machine, reaped_at)
+        return self.of_region(machine) or Exemption.REVIVED_VALUE.when(is_lost)
+
+    def of_deletes(self, history: KeyHistory, versions: int) -> Exemption | None:
+        """Return why the deleted versions in a bit mask may have returned."""
+        return Exemption.REVIVED_VALUE.when(not versions & ~history.brought_back)
+
+    def of_replica(self, machine: "Machine", partition: int) -> Exemption | None:
+        """Return why a node may set its records of a partition aside as stale."""
+        generation_key = SPACE_GENERATIONS + partition.to_bytes(2, "big")
+        return Exemption.SET_ASIDE_RECORD.when(
+            bool(self._ledger.losses(machine))
+            or machine.has_damaged(generation_key, generation_key + b"\0")
+            or self._world.has_missed_its_removal(machine, partition)
+        )
+
+    def of_leaf(self, machine: "Machine", key: bytes) -> Exemption | None:
+        """Return whether a fault has struck a key's Merkle leaf, whose rows are then set aside."""
+        leaf = leaf_of(key)
+        is_struck = machine.has_damaged(leaf_start(leaf), leaf_start(leaf + 1))
+        return Exemption.SET_ASIDE_RECORD.when(is_struck)
+
+    def may_set_aside(self, machine: "Machine", key: bytes) -> bool:
+        """Return whether a fault has struck a key's Merkle leaf, or the node's own state."""
+        return bool(self.of_leaf(machine, key)) or machine.has_damaged(b"", SPACE_RECORDS)
+
+    # Consumers.
+
+    def of_receipt(self, key: bytes, stored_at: "dict[Machine, int]") -> Exemption | None:
+        """Return why a receipt may be lost, given when each machine has stored it."""
+        # If any node has no disk, receipts are acknowledged before they are synced.
+        causes = (BUFFERED if self._world.plan.volatile else SYNCED) | Cause.SET_ASIDE
+        lost = sum(
+            machine.is_declared_lost or bool(self._ledger.losses(machine, key, at, causes))
+            for machine, at in stored_at.items()
+        )
+        return Exemption.LOST_RECEIPT.when(
+            lost >= self._quorum(key, *next(iter(stored_at.items())))
+        )
+
+    def of_lease(
+        self, key: bytes, leader: "Machine", holders: "Iterable[Machine]", since: int
+    ) -> Exemption | None:
+        """Return why a consumer's lease may lack a write that ``leader`` has committed."""
+        world = self._world
+        # An owner may have had the lease only in its Raft log.
+        replicas = {*holders, *(world.all_machines[owner] for owner in world.owners_of(key))}
+        losses = [
+            self._ledger.losses(machine, key, since, SYNCED | Cause.SET_ASIDE)
+            for machine in replicas
+            if machine.region == leader.region
+        ]
+        return Exemption.LOST_RECEIPT.when(
+            leader.is_declared_lost
+            or any(loss.is_silent for each in losses for loss in each)
+            or sum(map(bool, losses)) >= self._quorum(key, leader, since)
+        )
+
+    def _quorum(self, key: bytes, machine: "Machine", since: int) -> int:
+        """Return the size of a write quorum. A region that is being added has fewer owners."""
+        return max(1, min(self._world.plan.n // 2 + 1, machine.fewest_owners(key, since)))
+
+    # Backups.
+
+    def of_quorum(self, write: Write, w: int) -> Exemption | None:
+        """Return whether fewer than ``w`` nodes have a write, so that a backup can miss it."""
+        holders = {copy.machine for copy in write.copies if copy.alive and not self.of_copy(copy)}
+        return Exemption.BACKUP_BELOW_QUORUM.when(len(holders) < min(w, self._world.plan.n))
+
+    def of_any_copy(
+        self, is_needed: Callable[[bytes], bool], since: int, until: int = FOREVER
+    ) -> Exemption | None:
+        """Like ``of_quorum``, for a write whose copies are unknown, so that any loss may take one.
+
+        ``is_needed`` says whether the write depends on the record with an engine key.
+        """
+        losses = [one for one in self._ledger.all_losses(None, since) if one.at <= until]
+        return Exemption.BACKUP_BELOW_QUORUM.when(
+            any(not one.key or is_needed(one.key) for one in losses)
+        )
+
+    def of_backup(self) -> Exemption | None:
+        """Return why a cluster may have no complete backup although all faults are healed."""
+        is_damaged = any(process.store.buffer.quarantined() for process in self._world.running)
+        return Exemption.BACKUP_OF_DAMAGE.when(is_damaged) or self.of_departure()

@@ -77,11 +77,6 @@ class FeedChecker:
         world = self._world
         return world.data_loss.of_atomic_key(engine_key(world.ring.hash_key, table_id, key, b""))
 
-    @property
-    def _failover(self) -> Exemption | None:
-        faults = self._world.faults
-        return Exemption.FAILOVER.when("lose_region" in faults or "give_up_region" in faults)
-
     def on_change(self, subscription: Subscription, change: Change[bytes]) -> None:
         world, value = self._world, change.data or b""
         world.count("changes delivered")
@@ -100,7 +95,9 @@ class FeedChecker:
                 self._lost_log(write.table_id, write.key) if write else world.data_loss.of_any_log()
             )
             world.fail_unless(
-                loss or self._failover, f"{subscription.table}/{change.key.decode()}", problem
+                loss or self._world.data_loss.of_failover(),
+                f"{subscription.table}/{change.key.decode()}",
+                problem,
             )
         subscription.indexes[change.key] = change.index
         subscription.values.add(value)
@@ -110,7 +107,9 @@ class FeedChecker:
         world = self._world
         world.count("feed gaps reported")
         world.fail_unless(
-            self._failover or world.data_loss.of_feed() or self._trimming(subscription.table),
+            self._world.data_loss.of_failover()
+            or world.data_loss.of_feed()
+            or self._trimming(subscription.table),
             subscription.table,
             f"feed: a consumer of {subscription.table} got a gap without cause: {error}",
         )
@@ -134,7 +133,7 @@ class FeedChecker:
                 continue
             exemption = self._lost_log(table_id, write.key)
             if is_earlier or value not in surviving:
-                exemption = exemption or self._failover
+                exemption = exemption or self._world.data_loss.of_failover()
             if is_earlier:
                 key = engine_key(self._world.ring.hash_key, table_id, write.key, b"")
                 exemption = exemption or self._trimming(table, write.sent_at)
@@ -153,7 +152,7 @@ class FeedChecker:
             if write.expires and write.key not in subscription.expired_keys:
                 self._world.fail_unless(
                     self._lost_log(write.table_id, write.key)
-                    or self._failover
+                    or self._world.data_loss.of_failover()
                     or self._trimming(subscription.table, write.sent_at)
                     or self._world.expiry.uncorrectable_clocks,
                     f"{subscription.table}/{write.key.decode()}",

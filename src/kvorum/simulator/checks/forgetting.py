@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING
 
 from kvorum.model.cluster.regions import holders
 from kvorum.model.cluster.topology import Topology
-from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
-    from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.simulation import World
 
 
@@ -28,12 +26,4 @@ def check_forgotten_members(world: "World", before: Topology, after: Topology) -
                 world.fail(f"forgotten: partition {number} lacks a replica without {member.name}")
         if machine := world.all_machines.get(member.id):
             machine.is_forgotten = True
-            excuse_only_copies(machine)
-
-
-def excuse_only_copies(machine: "Machine") -> None:
-    """Give up the writes that asked for one disk, and have that of a forgotten member."""
-    for copy in machine.copies:
-        write = copy.version.write
-        if copy.alive and write.disks_of(write.w) <= 1:
-            copy.alive, write.loss = False, Exemption.FORGOTTEN_NODE
+            world.data_loss.on_forgotten(machine)

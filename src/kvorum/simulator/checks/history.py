@@ -31,7 +31,7 @@ from kvorum.simulator.checks.merge_laws import MergeLaws
 from kvorum.simulator.checks.node_invariants import check_memory_bounds, check_not_stuck
 from kvorum.simulator.checks.outcomes import OutcomeObserver
 from kvorum.simulator.checks.write_order import WriteOrderChecker
-from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.ledger import STORE, SYNCED, Cause, Loss
 from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
@@ -80,10 +80,6 @@ class History(OutcomeObserver):
     @override
     def on_generations_adopted(self, process: "Process") -> None:
         self._world.checks.on_generations_adopted(process)
-
-    @override
-    def on_restored(self, machine: "Machine", taken_at: int) -> None:
-        self._world.wiped_regions.end(machine.region, taken_at)
 
     @override
     def on_put_received(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
@@ -191,19 +187,13 @@ class History(OutcomeObserver):
             self._world.formatter.forgotten(machine.name, key, old)
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
-            generation_key = SPACE_GENERATIONS + partition.to_bytes(2, "big")
-            may_be_stale = (
-                bool(machine.damage_to())
-                or machine.has_damaged(generation_key, generation_key + b"\0")
-                or self._world.has_missed_its_removal(machine, partition)
-            )
-            if not self._world.exemptions.use(Exemption.SET_ASIDE_RECORD.when(may_be_stale)):
+            if not self._world.exemptions.use(self._world.data_loss.of_replica(machine, partition)):
                 self._world.fail(
                     f"set aside: {machine.name} set its records aside as stale, although it "
                     "never lost data"
                 )
             last = self._write_only_on(machine, history) if self._world.remote_rings else ""
-            self.on_destroyed(machine, key)
+            machine.note_loss(Cause.SET_ASIDE, key)
             if last:
                 self._world.fail(f"set aside: {machine.name} set aside the last copy of {last}")
             return
@@ -227,7 +217,9 @@ class History(OutcomeObserver):
         for write in history.acked:
             left = [copy for copy in write.copies if copy.alive]
             if left and all(
-                copy.machine is machine and copy.taken_at > machine.destroyed_at for copy in left
+                copy.machine is machine
+                and not self._world.ledger.losses(machine, None, copy.taken_at)
+                for copy in left
             ):
                 return write.text
         return ""
@@ -251,7 +243,7 @@ class History(OutcomeObserver):
             # member of a region becomes an owner immediately, possibly before it starts.
             if machine is None or machine.role_changed_at.get(partition, -1) >= stated_after:
                 continue
-            if machine.has_forgotten(stated_after):
+            if self._world.ledger.lacks(machine, stated_after):
                 continue
             stored = machine.stored(key)
             if (owner, old) not in let_go and stored and not supersedes(record_of(stored), old):
@@ -292,7 +284,7 @@ class History(OutcomeObserver):
         elif hint is None and process.node.partitions.current[number] < 0:
             # The node's replica was stale, so the hint was set aside with the rest of the
             # partition.
-            self.on_destroyed(process.machine, key)
+            process.machine.note_loss(Cause.SET_ASIDE, key)
             return
         if hint is None and process.env.counters.hints_shed != process.hints_shed:
             self._check_evicted_hint(process, key, before)
@@ -334,7 +326,7 @@ class History(OutcomeObserver):
         for owner in (*ring.write_replicas(number), *ring.keepers(number)):
             machine = self._world.all_machines[owner]
             running = machine.process
-            if running is None or machine.damage_to(key, asked_at):
+            if running is None or self._world.ledger.losses(machine, key, asked_at):
                 # Count this owner, because it might still have had the record when the fallback
                 # node queried it.
                 on_owners, on_disk = on_owners + 1, on_disk + 1
@@ -404,7 +396,7 @@ class History(OutcomeObserver):
         # The owner cannot have received the record before its newest value was written.
         versions = [self.dots[dot] for dot in self._dots_of(record) if dot in self.dots]
         written_at = max((version.created_at for version in versions), default=0)
-        intact = not owner.volatile and not owner.damage_to(key, written_at)
+        intact = not owner.volatile and not self._world.ledger.losses(owner, key, written_at)
         if (
             running is not None
             and intact
@@ -557,10 +549,8 @@ class History(OutcomeObserver):
         history = self.keys.get(key)
         value = Value(version.encoded)
         if history and history.reaped & version.bit and not value.tombstone and not value.expiry:
-            machine = process.machine
             self._world.fail_unless(
-                Exemption.FAILOVER.when(machine.is_declared_lost)
-                or Exemption.REVIVED_VALUE.when(machine.has_lost(history.reaped_at(version.bit))),
+                self._world.data_loss.of_reap(process.machine, history.reaped_at(version.bit)),
                 version.write.name,
                 f"undead: {process.machine.name} stored {version.write.text}, which was reaped",
             )
@@ -714,16 +704,13 @@ class History(OutcomeObserver):
     def on_death(self, machine: "Machine", power: bool) -> None:
         """Record which copies survive the end of a process.
 
-        If ``power`` is true, the machine lost power, and its unsynced writes count as lost. A
-        machine without a disk loses everything.
+        If ``power`` is true, the machine lost power, and its unsynced writes count as lost.
         """
         process = machine.process
         for copy in machine.copies:
-            if machine.volatile:
-                copy.alive = False
-            elif copy.durable:
+            if copy.durable:
                 continue
-            elif process is None or copy.position < 0:
+            if process is None or copy.position < 0:
                 # This copy was written before the last restart and has not been synced since, so a
                 # power loss destroys it.
                 copy.alive = copy.alive and not power
@@ -734,25 +721,23 @@ class History(OutcomeObserver):
                 copy.durable = power
                 copy.position = -1
         self._forget_dead(machine)
-        if machine.volatile:
-            self._forget_reaps(machine)
 
     @override
-    def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
-        """Record that a machine has lost data.
-
-        The loss covers one key if ``key`` is given, everything written after ``since`` if that is
-        given, and otherwise all data.
-        """
+    def on_loss(self, machine: "Machine", loss: Loss) -> None:
+        """End the copies that a loss covers. ``on_death`` handles the loss of unsynced writes."""
+        if loss.cause not in SYNCED | Cause.SET_ASIDE:
+            return
         if self._world.atomic is not None:
             self._world.atomic.check_before_loss()
-        if not key and since < 0:
-            self._world.data_loss.on_disk_lost(machine)
+        if loss.cause is Cause.ROLLBACK:
+            self._world.wiped_regions.end(machine.region, loss.kept_until)
+        elif loss.cause in STORE:
+            self._world.data_loss.on_store_lost(machine)
         for copy in machine.copies:
-            if (not key or copy.version.write.key == key) and copy.taken_at > since:
+            if loss.covers(copy.version.write.key, copy.taken_at):
                 copy.alive = False
         self._forget_dead(machine)
-        if not key:
+        if loss.cause in STORE:
             self._forget_reaps(machine)
 
     def _forget_reaps(self, machine: "Machine") -> None:

@@ -94,8 +94,6 @@ from kvorum.errors import (
     TooManySiblings,
 )
 from kvorum.model.cluster.ring import Ring
-from kvorum.model.keyspace import SPACE_RECORDS
-from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.merge import dot_set_of, values_by_dot, without_data
 from kvorum.model.records.reapable import is_reapable, reapable_at
@@ -113,6 +111,7 @@ from kvorum.simulator.checks.key_history import (
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, TablePlan
 from kvorum.simulator.refusal_causes import RefusalCause
+from kvorum.simulator.runtime.ledger import BUFFERED, WRITTEN
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.wire.client_frames import (
     ACK_BYTES,
@@ -146,8 +145,8 @@ class InvariantChecker:
         self._world = world
         self._history = history
         self.dropped_at: dict[str, int] = {}  # When all nodes had confirmed the drop of each table.
-        # Tables whose drop has been requested, so that their records may disappear.
-        self.drop_begun: dict[str, None] = {}
+        # When the drop of each table was first requested, so that its records may disappear.
+        self.drop_begun: dict[str, int] = {}
         # Tables whose settings have been lost on all nodes, through faults that are allowed to lose
         # data.
         self.lost_tables: dict[str, None] = {}
@@ -230,7 +229,7 @@ class InvariantChecker:
             if self._history.covers(record, version):
                 taken = True
                 # Count the owner's copy only if the owner has not lost its disk since the delivery.
-                if owner is not None and owner.destroyed_at < at:
+                if owner is not None and not self._world.ledger.losses(owner, write.key, at):
                     self._history.record_owner_copy(version, owner)
         return taken
 
@@ -269,7 +268,7 @@ class InvariantChecker:
         world = self._world
         process = machine.process
         now = world.schedule.now
-        if machine.stopped_at >= version.created_at or machine.destroyed_at >= version.created_at:
+        if world.ledger.losses(machine, write.key, version.created_at, BUFFERED):
             self._record_copy_after_failure(write, version, machine, level)
             return
         position = -1
@@ -312,18 +311,15 @@ class InvariantChecker:
 
         The copy is recorded only if it survived the failure.
         """
-        process = machine.process
-        if machine.volatile or machine.destroyed_at >= version.created_at:
+        process, ledger = machine.process, self._world.ledger
+        if machine.volatile or ledger.losses(machine, write.key, version.created_at):
             return
         copy = AcknowledgedCopy(machine, version, -1, True, self._world.schedule.now)
         if process is not None:
             if not self._history.holds(process, version):
-                # A node sets the rows of a Merkle leaf aside once a fault has struck that leaf.
-                leaf = leaf_of(write.key)
-                is_struck = machine.has_damaged(leaf_start(leaf), leaf_start(leaf + 1))
                 if level == LEVEL_DISK:
                     self._world.fail_unless(
-                        Exemption.SET_ASIDE_RECORD.when(is_struck),
+                        self._world.data_loss.of_leaf(machine, write.key),
                         write.name,
                         f"hollow ack: {machine.name} has lost {write.text}, which it "
                         "acknowledged as on disk",
@@ -332,7 +328,7 @@ class InvariantChecker:
             copy.position = self._history.position_of(process, version)
             copy.durable = copy.position < 0
         elif level != LEVEL_DISK:
-            if level != LEVEL_OS or machine.power_lost_at >= version.created_at:
+            if level != LEVEL_OS or ledger.losses(machine, write.key, version.created_at, WRITTEN):
                 return
             copy.durable = False
         machine.copies.append(copy)
@@ -342,8 +338,9 @@ class InvariantChecker:
 
     def is_checked(self, coordinator: int, subject: str) -> bool:
         """Return False for a response from a region that was declared lost, and exempt its key."""
-        is_lost = self._world.all_machines[coordinator].is_declared_lost
-        return not self._world.exemptions.use(Exemption.FAILOVER.when(is_lost), subject)
+        world = self._world
+        loss = world.data_loss.of_region(world.all_machines[coordinator])
+        return not world.exemptions.use(loss, subject)
 
     def check_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
@@ -375,9 +372,9 @@ class InvariantChecker:
     ) -> None:
         dropped_at = self.dropped_at.get(table.name, started_at)
         if started_at > dropped_at:
-            has_lost_drop = bool(self._world.all_machines[found.coordinator].damage_to())
+            coordinator = self._world.all_machines[found.coordinator]
             self._world.fail_unless(
-                Exemption.LOST_METADATA.when(has_lost_drop),
+                self._world.data_loss.of_metadata(coordinator, self.drop_begun[table.name]),
                 name,
                 f"undead: {name} was read although all nodes have dropped its table",
             )
@@ -432,10 +429,9 @@ class InvariantChecker:
         struck the copy's Merkle leaf, or the node's own state.
         """
         admitted = found.may_miss_acknowledged or found.fallback_read
-        machine, leaf = copy.machine, leaf_of(copy.version.write.key)
-        is_new_owner = machine.took_over(copy.version.write.key, copy.taken_at)
-        ranges = (b"", SPACE_RECORDS), (leaf_start(leaf), leaf_start(leaf + 1))
-        is_damaged = any(machine.has_damaged(lo, hi) for lo, hi in ranges)
+        machine, key = copy.machine, copy.version.write.key
+        is_new_owner = machine.took_over(key, copy.taken_at)
+        is_damaged = self._world.data_loss.may_set_aside(machine, key)
         return Exemption.STALE_READ.when(admitted and (is_new_owner or is_damaged))
 
     def check_omitted_keys(
@@ -545,7 +541,7 @@ class InvariantChecker:
         undead = shown & ~expected
         if undead:
             self._world.fail_unless(
-                Exemption.REVIVED_VALUE.when(not undead & ~history.brought_back),
+                self._world.data_loss.of_deletes(history, undead),
                 name,
                 f"undead: {name} returns {history.names_of(undead)} together with a value that "
                 "supersedes it",
@@ -604,7 +600,7 @@ class InvariantChecker:
                 self._is_refused_while_initializing(error, key, started_at)
             )
             or Exemption.FAILED_REQUEST.when(world.fault_injected or not world.plan.patient)
-            or Exemption.MEMORY_ENGINE.when(bool(world.plan.volatile)),
+            or Exemption.TOO_FEW_DISKS.when(bool(world.plan.volatile)),
             "",
             f"unavailable: {what} failed although no fault was injected: {error}",
         )
@@ -730,43 +726,15 @@ class InvariantChecker:
             if (
                 copy.alive
                 and copy.version not in covered
-                and not self._world.exemptions.use(self._loss_after_a_move(copy), write.name)
-                and not self._world.exemptions.use(
-                    Exemption.MEMORY_ENGINE.when(self.was_lost_with_memory(copy)), write.name
-                )
+                and not self._world.exemptions.use(self._world.data_loss.of_copy(copy), write.name)
             ):
                 self._world.fail(
                     f"lost: {write.text} is missing, although it was acknowledged and "
                     f"{copy.machine.name} held it"
                 )
                 return False
-        return self._world.exemptions.use(write.loss.when(not covered), write.name)
-
-    def _loss_after_a_move(self, copy: AcknowledgedCopy) -> Exemption | None:
-        """Excuse a write that an owner has handed over, and that all new owners have then lost."""
-        world, key = self._world, copy.version.write.key
-        partition, member = world.ring.partition_of_engine_key(key), copy.machine.member
-        owners, topologies = world.ring.owners(partition), world.topologies_seen.values()
-        if copy.machine.has_left and world.awaits_former_member:
-            return Exemption.LOST_METADATA
-        is_lost = (
-            member not in owners
-            and any(member in one.partitions[partition].owners for one in topologies)
-            and all(world.all_machines[owner].damage_to(key, copy.taken_at) for owner in owners)
-        )
-        return Exemption.LOST_REPLICAS.when(is_lost)
-
-    def was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:
-        """Return whether a write was lost because its partition moved to in-memory owners.
-
-        The write is lost if all of those owners have restarted since the move.
-        """
-        world = self._world
-        partition = world.ring.partition_of_engine_key(copy.version.write.key)
-        handed_at, owners = world.without_disk.get(partition, (-1, ()))
-        return copy.taken_at <= handed_at and all(
-            world.all_machines[owner].stopped_at >= handed_at for owner in owners
-        )
+        loss = self._world.data_loss.of_write(write)
+        return self._world.exemptions.use(loss.when(not covered), write.name)
 
     def excuse_corruption(self, name: str) -> bool:
         """Exempt a key and return True if its record is corrupt on some owner, and intact on none.
@@ -775,8 +743,7 @@ class InvariantChecker:
         """
         for history in self._history.keys.values():
             if history.versions[0].write.name == name:
-                stored = [machine.stored(history.key) for machine in self._owners(history)]
-                exemption = Exemption.CORRUPT_EVERYWHERE.when(b"" in stored and not any(stored))
+                exemption = self._world.data_loss.of_record(history.key)
                 return self._world.exemptions.use(exemption, name)
         return False
 

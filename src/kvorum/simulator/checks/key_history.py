@@ -14,7 +14,6 @@ from kvorum.model.quorum import disk_acks_needed
 from kvorum.model.records.merge import as_tombstone, dot_set_of
 from kvorum.model.records.record import Value, order_of
 from kvorum.model.records.version_vector import DotSet
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
@@ -25,6 +24,10 @@ OK: Final = "ok"
 REFUSED: Final = "refused"
 UNKNOWN: Final = "unknown"
 FOREVER: Final = 1 << 62
+
+
+def _lacks(machine: "Machine", written_at: int) -> bool:
+    return machine.world.ledger.lacks(machine, written_at)
 
 
 @dataclass(slots=True, eq=False)
@@ -95,7 +98,6 @@ class Write:
     copies: list[AcknowledgedCopy] = field(default_factory=list)
     text: str = ""
     retry: bool | None = None  # The caller's option of that name.
-    loss: Exemption = Exemption.LOST_REPLICAS  # Applies if none of the copies is left.
 
     def precedes(self, other: "Write") -> bool:
         """Return whether this write was acknowledged before ``other`` began."""
@@ -168,7 +170,7 @@ class KeyHistory:
         """
         reaped = 0
         for time, mask in self._reaps:
-            is_lost = len(behind) > 0 and all(machine.has_forgotten(time) for machine in behind)
+            is_lost = len(behind) > 0 and all(_lacks(machine, time) for machine in behind)
             if time <= moment and not is_lost:
                 reaped |= mask
         return reaped
@@ -211,12 +213,12 @@ class KeyHistory:
         """
         known = 0
         for time, mask in self._every_reap:
-            if any(not owner.has_forgotten(time) for owner in owners):
+            if any(not _lacks(owner, time) for owner in owners):
                 known |= mask
         self._reaps = [
             (time, mask)
             for time, mask in self._every_reap
-            if any(not machine.has_forgotten(time) for machine in owners + others)
+            if any(not _lacks(machine, time) for machine in owners + others)
         ]
         may_return = self.reaped & ~known
         self.reaped = self.reaped_before(FOREVER)

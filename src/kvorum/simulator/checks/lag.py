@@ -18,7 +18,6 @@ from kvorum.model.records.record import order_of
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.key_history import OK, Write
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
@@ -115,9 +114,8 @@ class LagChecker:
             checked.add(write.put_id)
             world.count("writes checked against the lag")
             if not any(write.is_at(process) for process in processes):
-                may_be_lost = world.data_loss.has_occurred(write.sent_at, write.key)
                 world.fail_unless(
-                    Exemption.LOST_REPLICAS.when(may_be_lost),
+                    world.data_loss.of_replication(write.key, write.sent_at),
                     write.name,
                     f"lag: {reporter} reports {(world.schedule.now - watermark) / SECOND:.3f} s, "
                     f"but {region_name(target)} lacks {write.text}, which was acknowledged "

@@ -21,6 +21,8 @@ from kvorum.client.follow.requests import Lease, RecordKey
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
+from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.ledger import Cause
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -47,8 +49,6 @@ class LostDeliveryChecker:
         self._lease_key = b""
         self._lease_replicas: dict[Machine, None] = {}
         self._lease_leaders: dict[int, Machine] = {}  # By index: who first stored such a lease.
-        # By machine and engine key: when the record was set aside because its replica was stale.
-        self._set_aside_at: dict[tuple[Machine, bytes], int] = {}
 
     def on_receipt(self, process: "Process", key: bytes, stored: bytes) -> None:
         record_key = partition_key_of(stored), key[SORT_KEY_OFFSET:]
@@ -66,61 +66,25 @@ class LostDeliveryChecker:
     def on_removed(self, process: "Process", key: bytes) -> None:
         node = process.node
         if node.partitions.current[node.ring.partition_of_engine_key(key)] < 0:
-            self._set_aside_at[process.machine, key] = self._world.schedule.now
+            process.machine.note_loss(Cause.SET_ASIDE, key)
 
-    def is_forgotten(self, key: RecordKey, delivery: Delivery) -> bool:
+    def loss_of(self, key: RecordKey, delivery: Delivery) -> Exemption | None:
         """Return whether a loss of data has removed the cluster's record of a delivery."""
         if self._has_receipt(key, delivery.index):
-            return False
-        return self._has_lost_receipt(key, delivery.index) or self._may_have_lost_lease(delivery)
+            return None
+        data_loss, stored_at = self._world.data_loss, self._receipts.get((key, delivery.index))
+        if stored_at and (loss := data_loss.of_receipt(self._receipt_keys[key], stored_at)):
+            return loss
+        leader = self._lease_leaders[delivery.index]
+        return data_loss.of_lease(
+            self._lease_key, leader, self._lease_replicas, delivery.requested_at
+        )
 
     def _has_receipt(self, key: RecordKey, index: int) -> bool:
         if key not in self._receipt_keys:
             return False
         replicas = [process.stored(self._receipt_keys[key]) for process in self._world.running]
         return any(stored and _value_of(stored).clock >= index for stored in replicas)
-
-    def _has_lost_receipt(self, key: RecordKey, index: int) -> bool:
-        machines = self._receipts.get((key, index))
-        if not machines:
-            return False
-        engine_key = self._receipt_keys[key]
-        # If any node has no disk, receipts are acknowledged before they are synced.
-        is_unsynced = bool(self._world.plan.volatile)
-        lost = sum(
-            self._has_lost_data(machine, engine_key, at)
-            or machine.is_declared_lost
-            or (is_unsynced and machine.stopped_at >= at)
-            for machine, at in machines.items()
-        )
-        return lost >= self._quorum(engine_key, *next(iter(machines.items())))
-
-    def _may_have_lost_lease(self, delivery: Delivery) -> bool:
-        leader, since = self._lease_leaders[delivery.index], delivery.requested_at
-        if leader.is_declared_lost:
-            return True
-        replicas = dict(self._lease_replicas)
-        # An owner may have had the lease only in its Raft log.
-        for owner in self._world.owners_of(self._lease_key):
-            replicas[self._world.all_machines[owner]] = None
-        lost = [
-            machine
-            for machine in replicas
-            if machine.region == leader.region
-            and self._has_lost_data(machine, self._lease_key, since)
-        ]
-        # A node that was restored from a disk image may not notice, and vote without its entries.
-        if any(start >= 0 and end >= since for machine in lost for start, end in machine.losses):
-            return True
-        return len(lost) >= self._quorum(self._lease_key, leader, since)
-
-    def _has_lost_data(self, machine: "Machine", key: bytes, since: int) -> bool:
-        lost_at = max(machine.destroyed_at, self._set_aside_at.get((machine, key), -1))
-        return lost_at >= since or (machine.volatile and machine.stopped_at >= since)
-
-    def _quorum(self, key: bytes, machine: "Machine", since: int) -> int:
-        """Return the size of a write quorum. A region that is being added has fewer owners."""
-        return max(1, min(self._world.plan.n // 2 + 1, machine.fewest_owners(key, since)))
 
 
 def _value_of(stored: bytes) -> Value:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from kvorum.model.cluster.topology import Topology
 from kvorum.simulator.allowances import CONVERGENCE_TIMEOUT_US
 from kvorum.simulator.checks.key_history import AcknowledgedCopy, WrittenVersion
-from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -48,7 +47,7 @@ class LostRegionChecker:
             # nodes that are now lost.
             for machine in self._world.all_machines.values():
                 if machine.region == region and machine.member not in self.machines:
-                    _forget_copies(machine)
+                    self._world.data_loss.on_declared_lost(machine)
             if self.declared_at < 0:
                 self.declared_at = self._world.schedule.now
             self._informed.clear()
@@ -78,7 +77,7 @@ class LostRegionChecker:
         del self._world.machines[machine.member]
         self.machines[machine.member] = machine
         self._copies[machine.member] = machine.copies[:]
-        _forget_copies(machine)
+        self._world.data_loss.on_declared_lost(machine)
 
     def check_no_crossing(self, process: "Process", version: WrittenVersion) -> None:
         """Check that no write crosses from a lost region into the surviving cluster."""
@@ -147,11 +146,3 @@ class LostRegionChecker:
             machine.process for machine in self.machines.values() if machine.process is not None
         ]
         return not any(self._fencing_error(process) for process in running)
-
-
-def _forget_copies(machine: "Machine") -> None:
-    """Stop treating the data on this machine as a reason why a write must survive."""
-    for copy in machine.copies:
-        if copy in copy.version.write.copies:
-            copy.version.write.copies.remove(copy)
-            copy.version.write.loss = Exemption.FAILOVER

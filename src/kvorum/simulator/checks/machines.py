@@ -18,6 +18,7 @@ from kvorum.model.cluster.topology import PartitionEntry, Topology
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.ledger import SYNCED, WRITTEN
 from kvorum.simulator.runtime.node_world import NodeWorld
 
 
@@ -26,8 +27,6 @@ class MachineWorld(NodeWorld, Protocol):
 
     topologies_seen: dict[bytes, Topology]
 
-    @property
-    def has_lost_topology(self) -> bool: ...
     def name_of(self, member: int) -> str: ...
     def server_of(self, name: str) -> int: ...
 
@@ -111,12 +110,11 @@ class MachineChecker:
             return
         nodes = world.all_machines.values()
         # Without a second sync, a power failure on another machine may take the second replica.
-        is_synced_twice = write.disks_of(write.w) >= 2
+        causes = SYNCED if write.disks_of(write.w) >= 2 else WRITTEN
         failed = [
             node.member
             for node in nodes
-            if node.damage_to(write.key, write.sent_at)
-            or (not is_synced_twice and node.power_lost_at >= write.sent_at)
+            if world.ledger.losses(node, write.key, write.sent_at, causes)
         ]
         if write.durability != Durability.NONE and self.count(failed) <= 1:
             text = f"machine lost: {write.text} is missing after the loss of one machine"
@@ -139,7 +137,7 @@ class MachineChecker:
         """Describe what a healthy cluster must still move apart."""
         world = self._world
         topology = world.ring.topology
-        if not world.plan.servers or world.has_lost_topology:
+        if not world.plan.servers:
             return
         machines = self._available(topology)
         if self._must_be_spread:

@@ -76,6 +76,5 @@ class RefusedWriteChecker:
         conflict.
         """
         world = self._world
-        has_failed_over = bool(world.ring.topology.removals)
         key = engine_key(world.ring.hash_key, request.table_id, request.partition_key, b"")
-        return Exemption.FAILOVER.when(has_failed_over) or world.data_loss.of_atomic_key(key)
+        return world.data_loss.of_failover() or world.data_loss.of_atomic_key(key)

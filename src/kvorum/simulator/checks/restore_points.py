@@ -174,23 +174,17 @@ class RestorePointChecker:
         is_atomic = TABLES[write.keys[0].table] == "atomic"
         lost_regions = {machine.region for machine in world.lost_regions.machines.values()}
         lost_regions.update(*[lost for lifetime, lost in self.services if ended in lifetime])
-        if 0 <= world.lost_regions.declared_at <= ended and (
+        if (failover := world.data_loss.of_failover(ended)) and (
             is_atomic or write.acked_at == NEVER or write.region in lost_regions
         ):
-            return Exemption.FAILOVER
-        # A disk that has lost data can take a copy of the write with it, and leave fewer copies
-        # than the write quorum. No backup can know of that.
-        damage = [one for machine in world.all_machines.values() for one in machine.damage]
-        return Exemption.BACKUP_BELOW_QUORUM.when(
-            any(
-                write.began_at <= one.at <= ended and self._affects(one.key, write)
-                for one in damage
-            )
+            return failover
+        return world.data_loss.of_any_copy(
+            lambda key: self._affects(key, write), write.began_at, ended
         )
 
     def _affects(self, damaged: bytes, write: NumberedWrite) -> bool:
         """A transaction also depends on its commit record, whose key its client does not know."""
-        if not damaged or len(write.keys) > 1:
+        if len(write.keys) > 1:
             return True
         hash_key = self._world.ring.hash_key
         return damaged == engine_key(hash_key, table_id_of(damaged), write.keys[0].name, b"")

@@ -50,15 +50,18 @@ class RollbackChecker:
         world = self._world
         reports = {process.machine: process.node.rollbacks.detected_at for process in world.running}
         for machine, detected_at in reports.items():
-            if detected_at and not machine.may_lack_synced_writes:
+            if detected_at and not world.data_loss.may_lack_synced_writes(machine):
                 world.fail(f"false rollback: {machine.name} reports one, but its disk is intact")
         for machine, witness, restored_at in self._witnessed:
             can_meet = all(
-                side in reports and not side.is_declared_lost and side.destroyed_at <= restored_at
+                side in reports
+                and not side.is_declared_lost
+                and not world.ledger.losses(side, since=restored_at + 1)
                 for side in (machine, witness)
             )
             # A witness that was rolled back at the same instant may have lost its proof.
-            if can_meet and witness.destroyed_at < restored_at and not reports[machine]:
+            has_proof = not world.ledger.losses(witness, since=restored_at)
+            if can_meet and has_proof and not reports[machine]:
                 world.fail(
                     f"unnoticed rollback: {machine.name} reports none, although {witness.name} "
                     "knew a later state of its disk"

@@ -81,6 +81,7 @@ class UserChecks:
         self._world = world
         self.changes: list[UserEdit] = []
         self._allows_losses = True  # Whether a member may lose a change with its disk.
+        self._loss: Exemption | None = None  # The reason for the last such loss.
 
     def check_response(self, login: UserKey, member: int, asked_at: int, admitted: bool) -> None:
         """Check whether a member was right to admit or refuse a request sent at ``asked_at``."""
@@ -122,7 +123,7 @@ class UserChecks:
         self._allows_losses = False
         needs_exemption = bool(self._problem(login, witnesses, asked_at, admitted, name))
         self._allows_losses = True
-        self._world.exemptions.use(Exemption.LOST_METADATA.when(needs_exemption))
+        self._world.exemptions.use(self._loss if needs_exemption else None)
 
     def _problem(
         self, login: UserKey, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
@@ -188,4 +189,6 @@ class UserChecks:
     def _may_have_lost(self, member: int, moment: int) -> bool:
         """Return whether a member may have lost data that it wrote at ``moment`` or later."""
         machine = self._world.all_machines[member]
-        return self._allows_losses and bool(machine.damage_to(since=moment))
+        loss = self._world.data_loss.of_metadata(machine, moment)
+        self._loss = loss or self._loss
+        return self._allows_losses and loss is not None

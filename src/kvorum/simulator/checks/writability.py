@@ -249,7 +249,7 @@ class WritabilityChecker:
         machine = self._world.all_machines[member]
         process = machine.process
         return (
-            bool(machine.damage_to())
+            bool(self._world.ledger.losses(machine))
             or process is None
             or partition in process.node.partitions.initializing
         )

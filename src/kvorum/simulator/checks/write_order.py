@@ -22,6 +22,7 @@ from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.hybrid_clock import LEASE_SPAN_US
 from kvorum.simulator.checks.key_history import REFUSED, Write
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.ledger import BUFFERED
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -115,7 +116,7 @@ class WriteOrderChecker:
         has_moved = world.ring.partition_of_engine_key(earlier.key) in world.moved_at
         owners = [world.all_machines[owner] for owner in world.owners_of(earlier.key)]
         may_have_lost_it = any(
-            max(one.stopped_at, one.destroyed_at) >= earlier.sent_at for one in owners
+            world.ledger.losses(one, earlier.key, earlier.sent_at, BUFFERED) for one in owners
         )
         return Exemption.DUPLICATE_SIBLING.when(bool(earlier.retry)) or Exemption.STALE_READ.when(
             has_fallbacks or has_moved or may_have_lost_it or bool(plan.regions)

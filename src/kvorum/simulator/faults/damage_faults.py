@@ -13,6 +13,7 @@ from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.quorum import Resolution
 from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place
+from kvorum.simulator.runtime.ledger import Cause
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.simulation import World
 from kvorum.storage.expected_rows import FIRST_STATE_KEY
@@ -96,7 +97,10 @@ def lost_log_end(machine: Machine, engine: SimulatedEngine, random: Random) -> s
     disk = machine.disk
     names = [name for name in disk.names() if segment_number(name) >= 0]
     # A log that loses its last syncs in a power loss is the documented case of a rolled-back disk.
-    if machine.process is not None or not names or machine.power_lost_at >= machine.started_at:
+    power_losses = machine.world.ledger.losses(
+        machine, since=machine.started_at, causes=Cause.POWER_LOSS
+    )
+    if machine.process is not None or not names or power_losses:
         return ""
     size = random.randrange(disk.size(names[-1]) + 1) if random.random() < 0.8 else 0
     if size:

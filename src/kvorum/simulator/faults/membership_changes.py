@@ -181,7 +181,7 @@ def recover(world: "World") -> None:
     has lost its disk.
     """
     topology = world.ring.topology
-    if world.has_lost_topology and world.running:
+    if world.data_loss.of_topology() and world.running:
         topology = max((one.node.ring.topology for one in world.running), key=lambda one: one.epoch)
     voters = [world.all_machines[voter] for voter in topology.voters if voter in world.all_machines]
     disks = {member.id: member.disk for member in topology.members}
@@ -192,7 +192,7 @@ def recover(world: "World") -> None:
         and (
             voter.process.node.feature(Rebalancing).paxos.disk == disks[voter.member]
             # The topology of a young cluster does not name the disks of its voters yet.
-            or not (disks[voter.member] or voter.volatile or voter.destroyed_at >= 0)
+            or not (disks[voter.member] or voter.volatile or world.ledger.losses(voter, None))
         )
     ]
     if not topology.voters or 2 * len(able) > len(topology.voters):

@@ -16,6 +16,7 @@ from kvorum.protocol.health.verdict import Reason
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.disk import Disk
+from kvorum.simulator.runtime.ledger import Cause
 from kvorum.storage.damage_report import DamageReport
 from kvorum.wire.messages import RefillResponse
 
@@ -57,7 +58,7 @@ class SimulatedFiles:
         if subfolder.startswith(ARCHIVE_FOLDER):
             machine.note("archives its files")
         machine.world.count("refills")
-        machine.lose_data()
+        machine.lose_data(Cause.REFILL)
 
     def sync(self, folder: str, subfolder: str) -> None:
         self._machine.disk.sync_folder()

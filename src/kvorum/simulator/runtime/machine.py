@@ -23,6 +23,7 @@ from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place, places_of
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
+from kvorum.simulator.runtime.ledger import BUFFERED, Cause, Loss
 from kvorum.simulator.runtime.process import Process
 from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
@@ -50,19 +51,9 @@ class Snapshot(NamedTuple):
     disk: Disk
     records: dict[bytes, bytes]
     taken_at: int
-    # The time intervals whose writes the disk had already lost when the backup was taken.
-    losses: list[tuple[int, int]]
+    earlier_losses: int  # The machine's number of entries in the ledger at that time.
     is_image: bool
     is_damaged: bool
-
-
-class Damage(NamedTuple):
-    """An event in which a machine has lost data that it had stored."""
-
-    at: int
-    key: bytes = b""  # The engine key of the record, if only one was affected.
-    # Whether the disk was rolled back in a way that the node may not notice before it votes.
-    is_silent: bool = False
 
 
 class ConversionPace(NamedTuple):
@@ -115,8 +106,6 @@ class Machine:
         # By partition: the epoch in which this member last stopped having any role for the
         # partition.
         self.released_in_epoch: dict[int, int] = {}
-        self.stopped_at = -1  # When the machine's last process ended, or -1.
-        self.power_lost_at = -1
         self.started_at = -1
         self.restarted_at: list[int] = []  # The times of all starts but the first.
         self.has_caught_up = False  # Whether the node has ever finished catching up.
@@ -124,12 +113,6 @@ class Machine:
         self.forgot_changes_early = False
         self.has_damaged_files = False  # Whether a fault has damaged the current disk.
         self.repair = SimulatedRepair(self)
-        # Whether the current disk was rolled back, or has ever had a damaged write-ahead log.
-        self.may_lack_synced_writes = False
-        # The time intervals (start, end) whose writes this disk has lost.
-        self.losses: list[tuple[int, int]] = []
-        self.damage: list[Damage] = []
-        self.destroyed_at = -1  # When the disk last lost synced data, or -1.
 
     def put_in_force(self, topology: Topology) -> None:
         """Record that the node has applied a topology."""
@@ -282,7 +265,7 @@ class Machine:
             f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
         )
         self.started_at = world.schedule.now
-        self.restarted_at += [self.started_at] if self.stopped_at >= 0 else []
+        self.restarted_at += [self.started_at] if world.ledger.losses(self, causes=BUFFERED) else []
         world.observer.on_start(self)
         try:
             self.process = process = Process(self, store, plan.config)
@@ -296,7 +279,7 @@ class Machine:
             for key in struck:
                 # The node has discarded the wrong row, and its log had no newer one.
                 if key.startswith(SPACE_RECORDS) and not process.stored(key):
-                    world.observer.on_destroyed(self, key)
+                    self.note_loss(Cause.SET_ASIDE, key)
         process.begin()
 
     @property
@@ -325,10 +308,9 @@ class Machine:
         process = self.process
         self.paused = False
         self.when_resumed.clear()
-        self.stopped_at = self.world.schedule.now
         self.world.observer.on_death(self, power)
         if power:
-            self.power_lost_at = self.world.schedule.now
+            self.note_loss(Cause.POWER_LOSS)
         self.repair.reset()
         if process is None:
             return
@@ -342,8 +324,7 @@ class Machine:
 
     def _note_stop(self, process: Process) -> None:
         self.world.exemptions.use(Exemption.RESTARTED_BY_OPERATOR.when(bool(process.store.failed)))
-        if self.volatile:
-            self.damage.append(Damage(self.world.schedule.now))
+        self.note_loss(Cause.MEMORY if self.volatile else Cause.STOP)
 
     def stop(self) -> None:
         """Shut the node down gracefully, so that it first responds to its open requests."""
@@ -358,7 +339,6 @@ class Machine:
         clean = process.stop_clean()
         self._note_stop(process)
         self.note("stops cleanly" if clean else "stops without a clean-stop marker")
-        self.stopped_at = self.world.schedule.now
         self.world.observer.on_death(self, False)
         self.process = None
         self.repair.reset()
@@ -385,19 +365,15 @@ class Machine:
         """Replace the disk with an empty one. The node must be down."""
         self.disk = Disk(capacity=self.disk.capacity)
         self.repair.reset()
-        self.lose_data()
-        # If every node has lost the topology that declared a region lost, an operator starts the
-        # node with a saved copy of that topology.
-        world = self.world
-        if world.exemptions.use(Exemption.LOST_METADATA.when(world.has_lost_removals)):
-            self.topology = world.ring.topology
+        self.lose_data(Cause.NEW_DISK)
+        self.topology = self.world.topology_for_new_disk(self)
 
-    def lose_data(self) -> None:
+    def lose_data(self, cause: Cause) -> None:
         """Give the machine an empty engine, and tell the checkers that all its data is gone."""
         assert self.process is None
-        self.has_damaged_files = self.may_lack_synced_writes = False
+        self.has_damaged_files = False
         self.engine = SimulatedEngine(self)
-        self._destroyed()
+        self.note_loss(cause)
 
     def snapshot(self, image: bool = False) -> Snapshot:
         """Return a backup of the disk, which lacks the writes that have not reached the log.
@@ -412,7 +388,7 @@ class Machine:
             self.disk.copied(image),
             dict(self.engine.records),
             moment,
-            self.losses[:],
+            self.world.ledger.count(self),
             image,
             self.has_damaged_files,
         )
@@ -421,20 +397,22 @@ class Machine:
         """Roll the disk back to a snapshot, as restoring a backup would."""
         assert self.process is None
         self.disk = snapshot.disk
-        self.may_lack_synced_writes = True
         self.has_damaged_files = snapshot.is_damaged
         self.repair.reset()
         self.disk.free_bytes = UNLIMITED_BYTES
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))
-        # Restoring the backup undoes any data loss that happened after the backup was taken. Reset
-        # the list of losses to the one that was saved with the backup.
-        self.losses = snapshot.losses[:]
         # Peers learn of a node's writes only once in each probe interval.
         age_us = self.world.schedule.now - snapshot.taken_at
         is_recent = 0 < age_us < self.world.plan.config.probe_interval_ms * 1000
-        self._destroyed(snapshot.taken_at, snapshot.is_image or is_recent)
-        self.world.observer.on_restored(self, snapshot.taken_at)
+        loss = Loss(
+            Cause.ROLLBACK,
+            self.world.schedule.now,
+            kept_until=snapshot.taken_at,
+            earlier_losses=snapshot.earlier_losses,
+            is_silent=snapshot.is_image or is_recent,
+        )
+        self._record(loss)
 
     def flip_log_bit(self, random: Random) -> str:
         """Flip a bit in the write-ahead log of a stopped node, and describe its location."""
@@ -448,28 +426,16 @@ class Machine:
         return f"{name} at {at}"
 
     def note_log_damage(self) -> None:
-        self.has_damaged_files = self.may_lack_synced_writes = True
-        self._destroyed()
+        self.has_damaged_files = True
+        self.note_loss(Cause.DAMAGED_LOG)
 
-    def _destroyed(self, since: int = -1, is_silent: bool = False) -> None:
-        """Record that the disk has lost everything that was written after ``since``."""
-        now = self.world.schedule.now
-        self.destroyed_at = now
-        self.losses.append((since, now))
-        self.damage.append(Damage(now, is_silent=is_silent))
-        self.world.observer.on_destroyed(self, since=since)
+    def note_loss(self, cause: Cause, key: bytes = b"") -> None:
+        """Enter a loss into the ledger. ``key`` limits it to one record."""
+        self._record(Loss(cause, self.world.schedule.now, key))
 
-    def damage_to(self, key: bytes = b"", since: int = 0) -> list[Damage]:
-        """Return the events from ``since`` on that affected the whole store, or this record."""
-        return [one for one in self.damage if one.at >= since and one.key in (b"", key)]
-
-    def has_lost(self, moment: int) -> bool:
-        """Return whether the disk has lost the data that was written at ``moment``."""
-        return any(since < moment <= until for since, until in self.losses)
-
-    def has_forgotten(self, moment: int) -> bool:
-        """Return whether the data written at ``moment`` has been lost from the disk or memory."""
-        return self.has_lost(moment) or (self.volatile and self.stopped_at >= moment)
+    def _record(self, loss: Loss) -> None:
+        self.world.ledger.record(self, loss)
+        self.world.observer.on_loss(self, loss)
 
     def took_over(self, key: bytes, since: int) -> bool:
         """Return whether the member has gained or lost a key's partition since ``since``.
@@ -491,6 +457,4 @@ class Machine:
 
     def note_lost_record(self, key: bytes) -> None:
         """Tell the checkers that damage has destroyed this machine's copy of a record."""
-        self.destroyed_at = self.world.schedule.now
-        self.damage.append(Damage(self.destroyed_at, SPACE_RECORDS + key[1:]))
-        self.world.observer.on_destroyed(self, SPACE_RECORDS + key[1:])
+        self.note_loss(Cause.CORRUPT_RECORD, SPACE_RECORDS + key[1:])

@@ -14,6 +14,7 @@ from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.reporter import Reporter
 from kvorum.simulator.runtime.client_world import ClientWorld
+from kvorum.simulator.runtime.ledger import Ledger
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -30,10 +31,10 @@ class NodeWorld(ClientWorld, Reporter, Protocol):
     points_open: bool
     skipped_us: int
     exemptions: ExemptionLog
+    ledger: Ledger
 
-    @property
-    def has_lost_removals(self) -> bool:
-        """Whether a region was declared lost, but no member has the topology that says so."""
+    def topology_for_new_disk(self, machine: "Machine") -> Topology:
+        """Return the topology with which an operator starts a node after replacing its disk."""
 
     def on_topology(self, machine: "Machine", topology: Topology) -> None:
         """Record that a node has applied a topology."""

@@ -56,10 +56,9 @@ class BackupWorkload:
         """Check that the healed cluster can be backed up, and restore one complete backup."""
         world = self._world
         outcome = self.back_up(world.schedule.now + FINAL_TIMEOUT_US, is_healed=True)
-        is_damaged = any(process.store.buffer.quarantined() for process in world.running)
         if outcome != "complete":
             world.fail_unless(
-                Exemption.BACKUP_OF_DAMAGE.when(is_damaged),
+                world.data_loss.of_backup(),
                 "",
                 f"no backup: the backup of the healed cluster is {outcome}",
             )

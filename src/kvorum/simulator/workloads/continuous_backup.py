@@ -154,10 +154,8 @@ class ContinuousBackupWorkload:
             unchanged = dict(sorted(before.items() & self._live_records().items()))
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)
         else:
-            is_damaged = any(process.store.buffer.quarantined() for process in world.running)
             world.fail_unless(
-                Exemption.BACKUP_OF_DAMAGE.when(is_damaged)
-                or Exemption.LOST_METADATA.when(world.awaits_former_member),
+                world.data_loss.of_backup(),
                 "",
                 f"not restorable: the healed cluster has {Timeline(self.location).gaps()[-1:]}",
             )
@@ -165,8 +163,7 @@ class ContinuousBackupWorkload:
         points = list(Timeline(self.location).points())
         if points and self._random.random() < RESTORED_SHARE:
             self._restore_into_cluster(self._random.choice(points))
-        has_destroyed_disks = any(each.destroyed_at >= 0 for each in world.all_machines.values())
-        is_intact = not has_destroyed_disks and world.lost_regions.declared_at < 0
+        is_intact = not (world.ledger.all_losses(None) or world.data_loss.of_failover())
         if is_intact and any(span.verdict.is_data_loss for span in Timeline(self.location).spans):
             world.fail("false loss: the service reports a loss of data, but all disks are intact")
         if self.reported_at > idle_at and self._random.random() < DISASTER_SHARE:

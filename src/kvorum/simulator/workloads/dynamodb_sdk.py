@@ -135,7 +135,11 @@ def _size(batch: dict[str, Any]) -> int:
 def _empty_disks(world: World) -> list[int]:
     """Return the members that have joined or have lost their disks."""
     machines = world.all_machines.values()
-    return [one.member for one in machines if one.member > world.plan.members or one.damage_to()]
+    return [
+        one.member
+        for one in machines
+        if one.member > world.plan.members or world.ledger.losses(one)
+    ]
 
 
 def key_schema(*names: str) -> list[dict[str, str]]:

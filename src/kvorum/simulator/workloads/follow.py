@@ -179,9 +179,7 @@ class SimulatedConsumer:
             elif get.error is not None:
                 problems.append(f"{name} cannot be read: {get.error}")
             elif (values := tuple(sorted(get.outcome().data))) != self.copy.get(key, ()):
-                if self._world.exemptions.use(
-                    Exemption.LOST_RECEIPT.when(self._is_forgotten(key)), name
-                ):
+                if self._world.exemptions.use(self._loss_of(key), name):
                     self.excused.append(key)
                     continue
                 problems.append(
@@ -202,11 +200,11 @@ class SimulatedConsumer:
             return get.error is not None and world.exemptions.use(exemption, name)
         return world.checks.excuse_corruption(name)
 
-    def _is_forgotten(self, key: RecordKey) -> bool:
+    def _loss_of(self, key: RecordKey) -> Exemption | None:
         index = self._indexes.get(key)
         if index is None:
-            return False
-        return self.losses.is_forgotten(key, Delivery(index, self._requested_at[index]))
+            return None
+        return self.losses.loss_of(key, Delivery(index, self._requested_at[index]))
 
     def _read(self, client: SimulatedClient, key: RecordKey) -> Get[bytes]:
         """Read a key from its owners. A fallback node would stand in for a merely slow owner."""

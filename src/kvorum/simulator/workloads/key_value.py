@@ -279,8 +279,8 @@ class SimulatedClient(SimulatedIoAdapter):
     def drop_table(self, table: TablePlan) -> None:
         """Drop a table."""
         drop = make_drop_table(table.name, None)
-        self.world.checks.drop_begun[table.name] = None
         began = self.world.schedule.now
+        self.world.checks.drop_begun.setdefault(table.name, began)
         self.ask(drop, lambda: self._on_dropped(table.name, drop, began))
 
     def _on_dropped(self, table: str, drop: ControlRequest[TableAnswer], began: int) -> None:
