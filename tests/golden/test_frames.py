@@ -5,7 +5,7 @@ import typing
 import msgspec
 import pytest
 
-from kvorum.wire.messages.union import Control
+from kvorum.wire.messages.union import CONTROL_TYPES
 from tests.golden import kept, make
 from tests.golden.reading import payload_of, read
 from tests.golden.samples import CONTROL_MESSAGES, HANDSHAKE, samples
@@ -56,7 +56,7 @@ def test_sample_encodes_to_the_stored_bytes(name: str) -> None:
 
 def test_each_message_has_a_sample() -> None:
     sampled = {type(message) for message in CONTROL_MESSAGES}
-    missing = [message.__name__ for message in typing.get_args(Control) if message not in sampled]
+    missing = [message.__name__ for message in CONTROL_TYPES if message not in sampled]
     assert not missing, f"add these to tests/golden/samples.py: {', '.join(missing)}"
 
 

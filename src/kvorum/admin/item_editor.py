@@ -14,7 +14,7 @@ from kvorum.admin.element_text import refuse_repeated_names
 from kvorum.admin.schemas import Request, TableName, check_shown_size, json_response
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.dynamodb import DynamoRequest, Item, ItemTable, body_of
-from kvorum.errors import BadRequest, Conflict, OutcomeUnknown
+from kvorum.errors import BadRequest, Conflict
 from kvorum.http.exchange import HttpResponse
 
 if TYPE_CHECKING:
@@ -65,8 +65,6 @@ async def change_item(api: "Api", request: Request) -> HttpResponse:
         raise Conflict(
             "another client has deleted the item or changed an edited attribute; open it again"
         )
-    if answer.status == 500:
-        raise OutcomeUnknown(response.get("message", "the update has failed"))
     body_of(answer, table.name)
     return json_response(ItemChanged("ok", list(update["AttributeUpdates"])))
 

@@ -195,10 +195,7 @@ def _size_of(row: BackupRow) -> int:
 def _run_request(table: str, run: list[BackupRow]) -> ControlRequest[RestoreAnswer]:
     rows = [(row.partition_key, row.engine_key[SORT_KEY_OFFSET:], row.record) for row in run]
     # The key of the first record makes the client choose an owner of the partition.
-    request = ControlRequest(RestoreQuery(0, b"", rows), RestoreAnswer, table, run[0].partition_key)
-    # A run may be waiting for the background budget, so do not send it to a second owner as well.
-    request.repeatable = False
-    return request
+    return ControlRequest(RestoreQuery(0, b"", rows), RestoreAnswer, table, run[0].partition_key)
 
 
 def _put(table: str, row: BackupRow, record: bytes) -> Put[Any]:

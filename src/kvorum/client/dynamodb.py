@@ -14,6 +14,7 @@ from kvorum.errors import (
     BadRequest,
     KvorumError,
     NotAllowed,
+    OutcomeUnknown,
     Overloaded,
     QuorumNotMet,
     Throttled,
@@ -46,13 +47,24 @@ class DynamoRequest(ControlRequest[DynamoAnswer]):
         body = msgspec.json.encode(request)
         ControlRequest.__init__(self, DynamoQuery(0, operation, body, call_id, 0), DynamoAnswer)
         self.hedge_delay_us = SLOW_REQUEST_HEDGE.us
-        self.is_write = bool(call_id)
 
     @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         if connection.handles(DynamoQuery):  # Otherwise the request is not sent.
             self.query.attempt += 1
         return ControlRequest.frame(self, number, connection, lowest_open)
+
+    @override
+    def finish(self, result: DynamoAnswer | None) -> None:
+        """Report an unknown outcome if an error response does not rule out the write."""
+        if result is not None and result.status != 200 and self.is_write:
+            document = msgspec.json.decode(result.body)
+            # No attempt of an invalid request succeeds, and nodes recognize a repeated condition.
+            is_invalid = isinstance(error_of(document, ""), BadRequest)
+            if result.status == 500 or (self.in_doubt and not is_invalid):
+                self.fail(OutcomeUnknown(f"the last attempt failed: {_message_in(document)}"))
+                return
+        ControlRequest.finish(self, result)
 
 
 def body_of(answer: DynamoAnswer, table: str) -> bytes:
@@ -70,7 +82,11 @@ def error_of(document: dict[str, Any], table: str) -> KvorumError:
             f"there is no table {PREFIX + table!r}; create the DynamoDB table {table} with "
             "CreateTable first"
         )
-    return _ERRORS.get(name, BadRequest)(document.get("message") or document.get("Message") or name)
+    return _ERRORS.get(name, BadRequest)(_message_in(document) or name)
+
+
+def _message_in(document: dict[str, Any]) -> str:
+    return str(document.get("message") or document.get("Message") or "")
 
 
 class ItemTable(msgspec.Struct, rename="pascal", frozen=True):

@@ -28,7 +28,8 @@ from kvorum.errors import KvorumError, QuorumNotMet, Throttled
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.overrides import override
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
-from kvorum.wire.codec import ClientAnswer, MessageInvalid
+from kvorum.wire.codec import MessageInvalid
+from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,
     GATHERED_PAGES,
@@ -87,7 +88,6 @@ class PageRequest(ControlRequest[RecordPageAnswer]):
     ) -> None:
         ControlRequest.__init__(self, query, RecordPageAnswer, table)
         self.hedge_delay_us = SLOW_REQUEST_HEDGE.us
-        self.waits_for_link = True
         self._owners = owners
         self._remote_members = routes.remote_members
 

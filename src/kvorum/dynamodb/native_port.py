@@ -62,7 +62,7 @@ class NativePort(Feature):
         core = self._core_handlers
         return {
             # Each operation checks the rights on the tables that its body names.
-            DynamoQuery: RequestHandler(self._on_operation, anybody, may_write=True),
+            DynamoQuery: RequestHandler(self._on_operation, anybody),
             TableQuery: core[TableQuery]._replace(handle=self._on_table_query),
             TableCreate: core[TableCreate]._replace(handle=self._on_table_create),
             TableSet: core[TableSet]._replace(handle=self._on_table_set),

@@ -122,7 +122,7 @@ class LayoutConversion(Feature):
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {LayoutChange: RequestHandler(self._on_change, is_change=True)}
+        return {LayoutChange: RequestHandler(self._on_change)}
 
     def _on_change(self, client: ClientChannel, request: LayoutChange) -> None:
         if request.layout not in (Layout.TABLE, Layout.RING):

@@ -17,7 +17,7 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.overrides import override
 from kvorum.protocol.requests.call_limit import CallLimit
-from kvorum.wire.messages.union import Control
+from kvorum.wire.messages import Message
 
 if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
@@ -95,7 +95,7 @@ class HttpExchange(ABC):
         """Handle the node's response to the get or put with request number ``number``."""
         raise RuntimeError(f"{type(self).__name__} received an unexpected response to a get or put")
 
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         """Handle the node's response to a control message or a traced request."""
         raise RuntimeError(f"{type(self).__name__} received an unexpected {type(message).__name__}")
 

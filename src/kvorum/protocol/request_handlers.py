@@ -1,9 +1,10 @@
 """Describes the control requests that clients may send, besides gets and puts.
 
 Each type of request has a ``RequestHandler``. It names the function that handles the request, the
-right that the request needs in a secure cluster, whether it counts against rate limits, and whether
-it is written to the audit log. The handlers of the core protocol are in ``dispatch.py``, and each
-feature supplies its own. A request without a handler is refused.
+right that the request needs in a secure cluster, and whether it counts against rate limits. The
+message itself declares whether it changes state (``wire/messages/base.py``). The handlers of the
+core protocol are in ``dispatch.py``, and each feature supplies its own. A request without a handler
+is refused.
 """
 
 from collections.abc import Callable
@@ -95,11 +96,6 @@ class RequestHandler(NamedTuple):
     needs: RightsFunction = owners
     # Whether the request counts against the rate limits of users and tables.
     is_counted: bool = False
-    # Whether the request changes the cluster. If so, the user who sent it is logged.
-    is_change: bool = False
-    # Whether the request can write although ``is_change`` is not set. The outcome of either kind of
-    # request is unknown if its handler raises an unexpected exception.
-    may_write: bool = False
     # Whether the response contains the time, or omits expired values. Such a request is refused
     # while the node waits for its peers' clocks.
     needs_time: bool = False

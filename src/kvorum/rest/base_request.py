@@ -13,8 +13,7 @@ from kvorum.rest.responses import answer_failure, answer_problem, problem_code
 from kvorum.rest.url_parsing import RequestHead
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
-from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.union import Control
+from kvorum.wire.messages import ControlRefused, Message
 
 
 class NodeRequest(HttpExchange):
@@ -75,7 +74,7 @@ class NodeRequest(HttpExchange):
         self.finish(answer_failure(frame, "outcome_unknown", ""))
 
     @override
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         """Respond with an error if the node refused the control message."""
         if isinstance(message, ControlRefused):
             self.finish(answer_problem(problem_code(message.code), message.text))

@@ -46,9 +46,8 @@ from kvorum.rest.responses import problem_code
 from kvorum.rest.url_parsing import WAIT_SECONDS_MAX, RequestHead
 from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.framing import LENGTH_BYTES
-from kvorum.wire.messages import ControlRefused
+from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.changes import NOW, OLDEST, Change, ChangesAnswer, ChangesQuery
-from kvorum.wire.messages.union import Control
 
 FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\n"
 RETRY: Final = b"retry: 100\n\n"  # Tells an ``EventSource`` to reconnect after 100 ms.
@@ -167,7 +166,7 @@ class _FeedRequest(StreamedRequest):
         super().on_message(refusal)
 
     @override
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         if isinstance(message, ChangesAnswer):
             self._on_batch(message)
         elif isinstance(message, ControlRefused):

@@ -23,10 +23,9 @@ from kvorum.rest.url_parsing import RequestHead
 from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
 from kvorum.wire.framing import LENGTH_BYTES
-from kvorum.wire.messages import ControlRefused
+from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
-from kvorum.wire.messages.union import Control
 
 LIMIT_DEFAULT: Final = 1000
 LIMIT_MAX: Final = 100_000
@@ -91,7 +90,7 @@ class ListingRequest(StreamedRequest):
             super().on_answer(number, frame)
 
     @override
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         if self._has_head and isinstance(message, ControlRefused):
             self._end(problem_document(problem_code(message.code), message.text))
             return

@@ -26,7 +26,6 @@ from kvorum.wire.client_frames import DEFAULT
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.listing import PAGE_KEYS_MAX, KeysAnswer, KeysQuery
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
-from kvorum.wire.messages.union import Control
 
 CHECKSUM_BYTES: Final = 4
 RANGE_PARAMETERS: Final = ("start", "end", "reverse", "values")
@@ -50,7 +49,7 @@ class RowSource(ABC):
         """Return the native request for the next page."""
 
     @abstractmethod
-    def read_page(self, answer: Control) -> list[Row]:
+    def read_page(self, answer: Message) -> list[Row]:
         """Return the rows of a page, and advance the position."""
 
     def cursor(self, table: bytes) -> bytes:
@@ -91,7 +90,7 @@ class TableKeys(RowSource):
         )
 
     @override
-    def read_page(self, answer: Control) -> list[Row]:
+    def read_page(self, answer: Message) -> list[Row]:
         assert isinstance(answer, KeysAnswer)
         self.position = answer.start[len(SPACE_RECORDS) :]
         self.problem = QuorumNotMet(answer.text) if answer.text else None
@@ -130,7 +129,7 @@ class KeyRecords(RowSource):
         )
 
     @override
-    def read_page(self, answer: Control) -> list[Row]:
+    def read_page(self, answer: Message) -> list[Row]:
         assert isinstance(answer, RangeAnswer)
         self.position = answer.resume or b""
         self.flags |= answer.flags

@@ -15,8 +15,8 @@ from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.keys import KeyGet
 from kvorum.rest.responses import answer_problem
 from kvorum.rest.url_parsing import Options, RequestHead
+from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
-from kvorum.wire.messages.union import Control
 
 
 class WaitingGet(KeyGet):
@@ -54,7 +54,7 @@ class WaitingGet(KeyGet):
         self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))
 
     @override
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         if isinstance(message, WaitAnswer):
             self._mark = message.mark
             self._is_reading = True

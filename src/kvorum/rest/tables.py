@@ -27,6 +27,7 @@ from kvorum.rest.url_parsing import RequestHead
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import (
     ControlRefused,
+    Message,
     TableAnswer,
     TableCreate,
     TableDrop,
@@ -34,7 +35,6 @@ from kvorum.wire.messages import (
     TableQuery,
     TableSet,
 )
-from kvorum.wire.messages.union import Control
 
 SETTINGS_BYTES_MAX: Final = 65_536
 _ID: Final = re.compile(rb"[0-9a-fA-F]{16}")
@@ -80,7 +80,7 @@ class TableManagementRequest(NodeRequest):
         super().on_answer(number, frame)
 
     @override
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         if self._change is not None:
             self._change.on_response(message)
         if isinstance(message, TableAnswer):
@@ -154,7 +154,7 @@ class TableChange(TableManagementRequest):
             self._send(TableSet.of(self.name, options, limits))
 
     @override
-    def on_message(self, message: Control) -> None:
+    def on_message(self, message: Message) -> None:
         if self._existed and isinstance(message, ControlRefused) and message.code == BAD_REQUEST:
             self.finish(answer_problem("table_exists", message.text))
         else:

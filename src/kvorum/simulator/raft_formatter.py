@@ -13,6 +13,7 @@ from kvorum.features.atomic.raft.entry import changes_of, is_refusal
 from kvorum.features.atomic.raft.log import leader_of_term
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
+from kvorum.wire.messages import Message
 from kvorum.wire.messages.raft import (
     DiskProbe,
     DiskProbeResponse,
@@ -21,7 +22,6 @@ from kvorum.wire.messages.raft import (
     RequestVoteResponse,
 )
 from kvorum.wire.messages.slow_peers import SlownessNotice
-from kvorum.wire.messages.union import Control
 
 RAFT_REJECTIONS: Final = (
     "stale term",
@@ -75,7 +75,7 @@ class RaftFormatter:
         is_text = text.isascii() and text.isprintable()
         return f"{self._key(key)} = {text if is_text else 'binary'}"
 
-    def election(self, message: Control) -> str:
+    def election(self, message: Message) -> str:
         """Return the line for a message about leadership, or an empty string for any other."""
         if isinstance(message, RequestVote):
             by = message.transferred_by

@@ -73,6 +73,7 @@ from kvorum.wire.framing import (
     UNKNOWN,
     WELCOME,
 )
+from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyDigest,
     BlocksQuery,
@@ -156,7 +157,6 @@ from kvorum.wire.messages.replica_reads import (
     ReplicaReadResponse,
 )
 from kvorum.wire.messages.retries import Progress
-from kvorum.wire.messages.union import Control
 from kvorum.wire.record_runs import unpack_run
 
 if TYPE_CHECKING:
@@ -295,7 +295,7 @@ class TraceFormatter:
         if not lines and kind not in (HELLO, WELCOME):
             self._tell(f"{way} {len(payload)} bytes of control{cut}")
 
-    def _gossip(self, message: Control, end: "End") -> str:
+    def _gossip(self, message: Message, end: "End") -> str:
         if not self.with_gossip or not isinstance(message, GossipMessage):
             return ""
         target = self._world.machines.get(end.other.host)
@@ -305,7 +305,7 @@ class TraceFormatter:
             members = process.node.members
         return _gossip(message, members, self.host)
 
-    def _lag(self, message: Control) -> str:
+    def _lag(self, message: Message) -> str:
         if self.with_lag and isinstance(message, LagProbe):
             return "LagProbe: " + "; ".join(map(_target_state, message.targets))
         if self.with_lag and isinstance(message, LagReport):
@@ -352,7 +352,7 @@ class TraceFormatter:
         follow = self._world.follow
         return follow is not None and table_id in follow.internal_ids
 
-    def _after(self, message: Control) -> str:
+    def _after(self, message: Message) -> str:
         """Describe a get with ``after=``, including the latest writes in its context."""
         if not isinstance(message, AfterQuery):
             return ""
@@ -459,7 +459,7 @@ def _consumer_put(put: PutRequest) -> str:
     return f"Put lease: {'held' if lease.holder else 'released'}, open keys: {keys}"
 
 
-def _candidates(message: Control) -> str:
+def _candidates(message: Message) -> str:
     """Return the line for a message that looks for a consumer's changes, or an empty string."""
     if isinstance(message, CandidatesQuery):
         return "CandidatesQuery"
@@ -471,7 +471,7 @@ def _candidates(message: Control) -> str:
     return ""
 
 
-def _backup(message: Control) -> str:
+def _backup(message: Message) -> str:
     """Return the line for a message of a restore or of a backup's log, or an empty string."""
     if isinstance(message, LogQuery | FramesQuery):
         return type(message).__name__
@@ -492,7 +492,7 @@ def _backup(message: Control) -> str:
     return ""
 
 
-def _anti_entropy(message: Control) -> str:
+def _anti_entropy(message: Message) -> str:
     """Return the line for an anti-entropy message, or an empty string for any other message."""
     match message:
         case AntiEntropyDigest(is_valid=known, wants_digest=asks):
@@ -522,14 +522,14 @@ def _anti_entropy(message: Control) -> str:
     return f"AntiEntropy: {text}"
 
 
-def _transfer(message: Control) -> str:
+def _transfer(message: Message) -> str:
     """Return the line for a message about a slow transfer, or an empty string."""
     if isinstance(message, Progress):
         return "Progress: your frame is still arriving"
     return "AntiEntropy: another region is sending" if isinstance(message, RegionInflow) else ""
 
 
-def _forgetting(message: Control, host: Host) -> str:
+def _forgetting(message: Message, host: Host) -> str:
     """Return the line for a message about forgetting a dead member, or an empty string."""
     if isinstance(message, ForgetQuery):
         return f"ForgetQuery: may {host(message.member)} be declared lost?"
@@ -539,7 +539,7 @@ def _forgetting(message: Control, host: Host) -> str:
     return ""
 
 
-def _bulk_read(message: Control) -> str:
+def _bulk_read(message: Message) -> str:
     """Return the line for a message about many partitions of a table, or an empty string."""
     if isinstance(message, ReplicaReadQuery):
         return f"ReplicaReadQuery: logs {message.partitions}, {len(message.reads)} reads"
@@ -563,7 +563,7 @@ def _bulk_read(message: Control) -> str:
     return "OccupancyQuery" if isinstance(message, OccupancyQuery) else ""
 
 
-def _stored_changes(message: Control) -> str:
+def _stored_changes(message: Message) -> str:
     """Return the line for a message that copies stored changes, or else an empty string."""
     if isinstance(message, HistoryResponse):
         content = "later" if message.extent is None else f"{len(message.entries)} changes"
@@ -573,7 +573,7 @@ def _stored_changes(message: Control) -> str:
     return type(message).__name__ if isinstance(message, HistoryQuery | HistoryOffer) else ""
 
 
-def _space(message: Control) -> str:
+def _space(message: Message) -> str:
     """Return the line for a notice about disk space, or an empty string for any other message."""
     if isinstance(message, SpaceNotice):
         return f"SpaceNotice: {SpaceLevel(message.level).name.lower()}"
@@ -643,7 +643,7 @@ def _member_status(status: MemberStatus, host: Host) -> str:
     )
 
 
-def _range(message: Control, shown: Callable[[Found], str]) -> str:
+def _range(message: Message, shown: Callable[[Found], str]) -> str:
     """Return the line for a range query or its response. ``shown`` formats a record."""
     if isinstance(message, RangeQuery):
         start, end = _text(message.start), _text(message.end or b"")
@@ -655,7 +655,7 @@ def _range(message: Control, shown: Callable[[Found], str]) -> str:
     return ""
 
 
-def _record_page(message: Control, shown: Callable[[Found], str]) -> str:
+def _record_page(message: Message, shown: Callable[[Found], str]) -> str:
     """Return the line for a message about a page of records. ``shown`` formats a record."""
     if isinstance(message, RecordPageQuery):
         return "RecordPageQuery"
@@ -696,7 +696,7 @@ def _text(key: bytes) -> str:
     return key.decode("utf-8", "replace")
 
 
-def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
+def _reaping(message: Message, key: Callable[[bytes], str], host: Host) -> str:
     """Describe a message about tombstone removal. ``key`` and ``host`` format names."""
 
     def generation(of: int) -> str:

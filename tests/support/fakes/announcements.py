@@ -1,16 +1,14 @@
 """Changes which messages a node believes that another member handles."""
 
-from typing import get_args
-
 from kvorum.protocol.node import Node
 from kvorum.wire.capabilities import announce
 from kvorum.wire.messages import ROLE_CLIENT, Hello, Message, Welcome
-from kvorum.wire.messages.union import Control
+from kvorum.wire.messages.union import CONTROL_TYPES
 
 
 def announce_all(welcome: Welcome, without: type[Message] | None = None) -> Welcome:
     """Announce every control message, apart from one, for a stand-in of a node."""
-    return announce(welcome, [kind for kind in get_args(Control) if kind is not without])
+    return announce(welcome, [kind for kind in CONTROL_TYPES if kind is not without])
 
 
 def learn_peer(node: Node, member: int, without: type[Message] | None = None) -> None:

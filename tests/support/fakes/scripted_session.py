@@ -41,7 +41,6 @@ from kvorum.wire.messages import (
     TopologyQuery,
     Welcome,
 )
-from kvorum.wire.messages.union import Control
 from kvorum.wire.put_deadlines import lifetime_of
 from tests.support.fakes.announcements import announce_all
 from tests.support.members import some_topology
@@ -211,7 +210,7 @@ class ScriptedIoAdapter(IoAdapter):
         del self.ports[channel]
         self.session.on_closed(channel, "Connection refused", True)
 
-    def questions(self, member: int) -> list[Control]:
+    def questions(self, member: int) -> list[Message]:
         """Return and clear the control messages that were sent to a member."""
         unread = self.unread[self.channel(member)]
         taken = [decode_control(payload) for payload in unread if payload[0] == CONTROL]

@@ -6,7 +6,7 @@ tests can distinguish an unresponsive peer from a lost connection.
 """
 
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any
 
 from kvorum.config import NodeConfig
 from kvorum.model.records.record import Value, split_values
@@ -16,7 +16,6 @@ from kvorum.wire.batch_client import Link
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Reject
-from kvorum.wire.messages.union import Control
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
@@ -156,9 +155,9 @@ class Cluster:
             if here in self._cut or there in self._cut:
                 one.env.sent.append((there, message))
                 continue
-            response = self.nodes[there].node.on_control(here, cast(Control, message))
+            response = self.nodes[there].node.on_control(here, message)
             if response is not None:
-                one.node.on_control(there, cast(Control, response))
+                one.node.on_control(there, response)
             moved = True
         return moved
 

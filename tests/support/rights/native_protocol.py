@@ -2,11 +2,11 @@
 
 import kvorum
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.testing import Cluster
 from kvorum.wire import messages as wire
 from kvorum.wire.messages.activity import ActivityQuery
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
 from kvorum.wire.messages.backup_log import FramesQuery, LogPosition, LogQuery
+from kvorum.wire.messages.base import ClientRequest
 from kvorum.wire.messages.changes import OLDEST, ChangesQuery, WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.hot_keys import TopQuery
@@ -24,18 +24,14 @@ from kvorum.wire.messages.record_pages import RecordPageQuery
 from kvorum.wire.messages.rollbacks import RollbackClear
 from kvorum.wire.messages.stale_copies import AsideDiscard, AsideQuery
 from kvorum.wire.messages.tracing import TraceQuery
+from kvorum.wire.messages.union import CONTROL_TYPES
 from kvorum.wire.messages.users import UserChange, UserList
 from tests.support.rights.case import Case, Need, Response, Result
 from tests.support.rights.teams import disposable, with_record
 
-
-def _registered():
-    with Cluster(nodes=1) as cluster:
-        handlers = cluster._machine("a").process.node.request_handlers
-    return {"get", "put"} | {kind.__name__ for kind in handlers}
-
-
-REGISTERED = _registered() - {"DynamoQuery"}  # ``dynamodb_api.py`` has the cases of DynamoQuery.
+REQUESTS = {kind.__name__ for kind in CONTROL_TYPES if issubclass(kind, ClientRequest)}
+# ``dynamodb_api.py`` has the cases of DynamoQuery.
+REGISTERED = (REQUESTS - {"DynamoQuery"}) | {"get", "put"}
 
 
 def _message(need, make, **options):

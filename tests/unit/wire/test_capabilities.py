@@ -1,15 +1,15 @@
 """Tests the message tags that a node announces, and the flags that older releases read."""
 
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 
 from kvorum.wire.capabilities import announce, has_tag, is_supported_node
 from kvorum.wire.messages import ROLE_CLIENT, ROLE_CONTROL, Hello, StoreStart, Welcome
-from kvorum.wire.messages.union import Control
+from kvorum.wire.messages.union import CONTROL_TYPES
 from tests.support.fakes.recording import OneNode
 
-KINDS = {kind.__name__: kind for kind in get_args(Control)}
+KINDS = {kind.__name__: kind for kind in CONTROL_TYPES}
 FLAGS = {
     "ranges": "RangeQuery",
     "waits": "WaitQuery",

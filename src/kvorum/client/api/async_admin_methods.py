@@ -8,6 +8,7 @@ file.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Unpack, overload
 
 from kvorum.client.arguments import (
@@ -33,7 +34,7 @@ from kvorum.client.users import (
     decode_users,
     encode_rights,
 )
-from kvorum.errors import BadRequest, KvorumError
+from kvorum.errors import BadRequest, KvorumError, OutcomeUnknown, Refused
 from kvorum.model.cluster.lost_regions import are_declared_lost
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Topology
@@ -286,7 +287,7 @@ class AsyncStoreCalls(BaseClient):
           it differs too much from the cluster's. 0 skips this check.
 
         Returns the cluster's response, which contains the new topology. Raises a subclass of
-        ``Refused`` if the cluster does not admit the node.
+        ``Refused`` if the cluster does not admit the node, and ``OutcomeUnknown`` if it still may.
         """
         return await self.runtime.run(
             control_requests.make_join_request(name, address, zone, weight, wall, region)
@@ -315,7 +316,8 @@ class AsyncStoreCalls(BaseClient):
         - ``"home"``: make the region ``name`` the primary region.
 
         With ``of_region``, ``name`` is a region, and all its nodes leave or stay. The call does not
-        wait for data to move. Raises a subclass of ``Refused`` if the cluster rejects the change.
+        wait for data to move. Raises a subclass of ``Refused`` if the cluster rejects the change,
+        and ``OutcomeUnknown`` if the change may still take effect.
         """
         return (
             await self.runtime.run(
@@ -382,24 +384,27 @@ class AsyncStoreCalls(BaseClient):
         are still running in those regions are fenced when they learn of the change: they refuse all
         requests.
 
-        Raises a subclass of ``Refused`` if the cluster rejects the change.
+        Raises a subclass of ``Refused`` if the cluster rejects the change,
+        and ``OutcomeUnknown`` if the change may still take effect.
         """
         names = list(regions)
         try:
             return (
                 await self.runtime.run(control_requests.make_recovery_request(without, names))
             ).epoch
-        except BadRequest:
+        except OutcomeUnknown:
             # The request may have been resent to a second node while the first was applying it.
             # Nodes reconnect when they learn of a lost region, so the second node can briefly see a
             # surviving region as unreachable, and refuse a change that has been made.
             lost = [region_from_text(name) for name in names]
             if lost and {*lost} <= {*self.topology.regions, *self.topology.removals}:
-                for _ in range(OUTCOME_CHECKS):
-                    await self.runtime.sleep(OUTCOME_CHECK_INTERVAL_US)
-                    topology = await self.learn_topology()
-                    if are_declared_lost(topology, lost):
-                        return topology.epoch
+                # A failed check must not turn the unknown outcome into a refusal.
+                with suppress(Refused):
+                    for _ in range(OUTCOME_CHECKS):
+                        await self.runtime.sleep(OUTCOME_CHECK_INTERVAL_US)
+                        topology = await self.learn_topology()
+                        if are_declared_lost(topology, lost):
+                            return topology.epoch
             raise
 
     async def trace(

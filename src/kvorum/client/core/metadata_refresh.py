@@ -23,8 +23,8 @@ from kvorum.errors import QuorumNotMet, UnknownTable
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
-from kvorum.wire.codec import ClientAnswer
 from kvorum.wire.messages import TableAnswer, TableDrop, TableQuery, TableSet, TopologyAnswer
+from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.membership_changes import JoinAnswer, MemberChanged
 
 if TYPE_CHECKING:

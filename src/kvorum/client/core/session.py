@@ -83,7 +83,7 @@ from kvorum.wire.client_frames import (
     unpack_failure,
     unpack_request_number,
 )
-from kvorum.wire.codec import ClientAnswer, MessageInvalid, decode_answer, decode_reply
+from kvorum.wire.codec import MessageInvalid, decode_answer, decode_reply
 from kvorum.wire.framing import (
     CONTROL,
     GET_OK,
@@ -94,6 +94,7 @@ from kvorum.wire.framing import (
     FrameInvalid,
 )
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews, Welcome
+from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.retries import Contention, Progress
 from kvorum.wire.put_deadlines import corrected_offset
 

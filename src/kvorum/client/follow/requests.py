@@ -88,10 +88,7 @@ def make_open_request(table: str, name: str, create: bool) -> ControlRequest[Con
 
 
 def make_drop_request(table: str, name: str) -> ControlRequest[ConsumerAnswer]:
-    request = _slow(ConsumerDrop(0, b"", checked_name(name)), table_name(table))
-    # A repetition on another node could drop the next consumer of the same name.
-    request.repeatable, request.is_write = False, True
-    return request
+    return _slow(ConsumerDrop(0, b"", checked_name(name)), table_name(table))
 
 
 def make_list_request(table: str | None, with_backlog: bool) -> ControlRequest[ConsumerAnswer]:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.durations import QUIET_PERIOD
 from kvorum.overrides import override
-from kvorum.wire.codec import ClientAnswer
 from kvorum.wire.messages.activity import ActivityAnswer
+from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.changes import ChangesAnswer
 from kvorum.wire.messages.consumers import CandidatesAnswer
 

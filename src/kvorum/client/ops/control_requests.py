@@ -26,14 +26,14 @@ from kvorum.client.net.addresses import Address, parse_address
 from kvorum.client.ops.requests import Request, decode_found
 from kvorum.client.results import Found
 from kvorum.client.users import encode_limits
-from kvorum.durations import LONG_POLL_HEDGE, MEMBER_CHANGE_HEDGE, SLOW_REQUEST_HEDGE
-from kvorum.errors import BadContext, TooLarge
+from kvorum.durations import LONG_POLL_HEDGE, SLOW_REQUEST_HEDGE
+from kvorum.errors import BadContext, KvorumError, OutcomeUnknown, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
 from kvorum.model.consumers import consumer_of
 from kvorum.model.table_options import TableChanges, TableOptions
 from kvorum.overrides import override
-from kvorum.wire.codec import ClientAnswer, MessageInvalid, encode
+from kvorum.wire.codec import MessageInvalid, encode
 from kvorum.wire.framing import GET_OK
 from kvorum.wire.messages import (
     LOCAL_KEYS_MAX,
@@ -42,7 +42,6 @@ from kvorum.wire.messages import (
     ExplainQuery,
     LocalAnswer,
     LocalQuery,
-    OptionsRestore,
     StatusAnswer,
     StatusQuery,
     TableAnswer,
@@ -54,14 +53,10 @@ from kvorum.wire.messages import (
     TopologyAnswer,
     TopologyQuery,
 )
-from kvorum.wire.messages.activity import ActivityQuery
-from kvorum.wire.messages.backup import CopyQuery, HashesQuery
-from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
-from kvorum.wire.messages.changes import ChangesQuery, WaitAnswer, WaitQuery
-from kvorum.wire.messages.consumers import CandidatesQuery
+from kvorum.wire.messages.base import ClientAnswer, ClientRequest
+from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
 from kvorum.wire.messages.layout import LayoutChange, LayoutChangeAccepted
-from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
     JoinQuery,
@@ -92,8 +87,6 @@ CONTROL_HEDGE_DELAY_US: Final = 200_000
 # How long to wait for a node's request counts after the end of the measurement.
 TOP_GRACE_US: Final = 3_000_000
 NO_MARK: Final = -1  # Differs from the change marker of every key.
-# The queries to which a node responds when something has changed, or else after ``wait_ms``.
-LONG_POLLS: Final = (ActivityQuery, CandidatesQuery, ChangesQuery, WaitQuery)
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
 
@@ -105,39 +98,26 @@ class ControlRequest(Request[Answer]):
 
     def __init__(
         self,
-        query: Any,
+        query: ClientRequest,
         answer_type: type[Answer],
         table: str = "",
         key: bytes = b"",
         target: int = 0,
     ) -> None:
-        """``query`` needs a field ``request``, and also ``table_id`` if ``table`` is given."""
-        # These requests must not be repeated on another node. For example, creating a table on both
-        # sides of a network partition would create two tables.
-        changes = isinstance(
-            query, TableCreate | TableSet | OptionsRestore | TableDrop | UserChange
-        ) or (isinstance(query, TraceQuery) and query.put)
-        Request.__init__(self, table, key, not changes)
+        """``query`` needs a field ``table_id`` if ``table`` is given."""
+        Request.__init__(self, table, key, query.is_repeatable)
         self.target = target
-        self.hedge_delay_us = CONTROL_HEDGE_DELAY_US
-        self.is_write = changes or isinstance(query, AsideDiscard | RollbackClear | LayoutChange)
-        if isinstance(query, JoinQuery | MemberChange | RecoverQuery | SpreadQuery):
-            self.hedge_delay_us = MEMBER_CHANGE_HEDGE.us
-        elif isinstance(query, LogQuery | FramesQuery):
-            # These wait for Raft or for the background budget. A repetition would only add load.
-            self.hedge_delay_us = LONG_POLL_HEDGE.us
-        # The node chooses the size of a page, so the caller's timeout cannot allow for it.
-        self.waits_for_link = isinstance(
-            query, ChangesQuery | CopyQuery | FramesQuery | HashesQuery | KeysQuery | LogQuery
-        )
-        self.query = query
+        self.hedge_delay_us = query.hedge_delay.us if query.hedge_delay else CONTROL_HEDGE_DELAY_US
+        self.is_write = query.changes_state
+        self.waits_for_link = query.has_large_response
+        self.query: Any = query
         self.response_type = answer_type
 
     @property
     @override
     def is_long_poll(self) -> bool:
-        query = self.query
-        return isinstance(query, LONG_POLLS) and query.wait_ms > 0
+        query: ClientRequest = self.query
+        return query.is_long_poll
 
     @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
@@ -154,6 +134,14 @@ class ControlRequest(Request[Answer]):
                 f"{type(message).__name__} is not a valid response to {type(self.query).__name__}"
             )
         return message
+
+    @override
+    def fail(self, error: KvorumError) -> None:
+        # A repeated change usually ends with a timeout, and only an earlier attempt has the cause.
+        cause = self.failures.doubt_reason or str(self.failures.refusal or "")
+        if isinstance(error, OutcomeUnknown) and cause not in str(error):
+            error = OutcomeUnknown(f"{error}; an earlier attempt reported: {cause}")
+        Request.fail(self, error)
 
 
 class GetAfter(ControlRequest[Any]):

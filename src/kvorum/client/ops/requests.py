@@ -68,8 +68,9 @@ from kvorum.wire.client_frames import (
     unpack_get_ok,
     unpack_put_ok,
 )
-from kvorum.wire.codec import ClientAnswer, MessageInvalid
+from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.framing import GET_OK, PUT_OK
+from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.put_deadlines import CODE_MAX, DEADLINE_MARGIN_US, code_at_most, lifetime_of
 
 if TYPE_CHECKING:

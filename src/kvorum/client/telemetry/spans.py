@@ -109,8 +109,7 @@ class Spans:
 
 def _is_long_poll(request: object) -> bool:
     """Long polls get no spans: an idle consumer repeats them, and their duration means nothing."""
-    wait_ms = getattr(request.query, "wait_ms", 0) if isinstance(request, ControlRequest) else 0
-    return wait_ms > 0
+    return isinstance(request, ControlRequest) and request.is_long_poll
 
 
 def _replace_methods(runtime: Any, *methods: Callable[..., Any]) -> None:

@@ -66,9 +66,9 @@ class Consumers(Feature):
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
             ConsumerOpen: RequestHandler(
-                self._on_open, _consumers, is_counted=True, may_write=True, needs_time=True
+                self._on_open, _consumers, is_counted=True, needs_time=True
             ),
-            ConsumerDrop: RequestHandler(self._on_drop, _consumers, is_change=True),
+            ConsumerDrop: RequestHandler(self._on_drop, _consumers),
             ConsumerList: RequestHandler(self._on_list, readers, needs_time=True),
             CandidatesQuery: RequestHandler(self._on_candidates, _workers, needs_time=True),
         }

@@ -50,7 +50,7 @@ class Rebalancing(Feature):
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
-            kind: RequestHandler(self._on_request, is_change=True)
+            kind: RequestHandler(self._on_request)
             for kind in (JoinQuery, MemberChange, RecoverQuery, SpreadQuery)
         }
 

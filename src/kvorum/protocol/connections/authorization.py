@@ -93,6 +93,7 @@ from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT
 from kvorum.wire.messages import TableCreate, TableList
 from kvorum.wire.messages.backup import RESTORE
+from kvorum.wire.messages.base import ClientRequest
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.consumers import ConsumerList
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -563,8 +564,7 @@ class Access(CallerPolicy):
 
     def is_change(self, message: Any) -> bool:
         """Return whether a control request belongs in the audit log."""
-        handler = self._node.request_handlers.get(type(message))
-        if handler is None or not handler.is_change:
+        if not isinstance(message, ClientRequest) or not message.is_audited:
             return False
         return any(need.level > AccessLevel.READ for need in self.required_rights(message))
 

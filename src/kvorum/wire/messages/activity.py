@@ -3,10 +3,10 @@
 A *stamp* is a number that changes whenever one node stores or removes a record of one table.
 """
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, LongPoll, Message
 
 
-class ActivityQuery(Message, tag=240):
+class ActivityQuery(LongPoll, tag=240):
     """Client to node: waits until a stamp differs from ``stamps``, for at most ``wait_ms``.
 
     The response is ``ActivityAnswer``.
@@ -18,7 +18,7 @@ class ActivityQuery(Message, tag=240):
     wait_ms: int  # 0 requests the current stamps of all members.
 
 
-class ActivityAnswer(Message, tag=241):
+class ActivityAnswer(ClientAnswer, tag=241):
     """The response to ``ActivityQuery``."""
 
     request: int
@@ -43,6 +43,3 @@ class Stamp(Message, tag=243):
 
     request: int
     stamp: int
-
-
-ActivityMessage = ActivityQuery | ActivityAnswer | StampQuery | Stamp

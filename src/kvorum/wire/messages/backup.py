@@ -12,6 +12,7 @@ import msgspec
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
 from kvorum.wire.messages import Message, RestorablePeriod
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, ReadRequest
 
 # The limits of one ``RestoreQuery``: the number of rows, and the total size of their fields. A node
 # stores all rows in one step, and serves no other request in the meantime.
@@ -22,7 +23,7 @@ RESTORE: Final = "restore"
 UNDO: Final = "undo"
 
 
-class HashesQuery(Message, tag=94):
+class HashesQuery(ReadRequest, tag=94):
     """Client to node: requests the leaf hashes of some partitions.
 
     The response is ``HashesAnswer``. At the end of a backup, the client sends every node a final
@@ -50,6 +51,8 @@ class HashesQuery(Message, tag=94):
     purpose: str = ""
     tables: dict[str, str] = {}
 
+    has_large_response = True
+
 
 class RestorableNews(Message, tag=224):
     """Member to member: passes on the report of a continuous backup. There is no response."""
@@ -65,7 +68,7 @@ class NodeCatalog(msgspec.Struct, array_like=True):
     stored: list[bytes]  # The ids of the tables, known or not, of which the node has records.
 
 
-class HashesAnswer(Message, tag=95):
+class HashesAnswer(ClientAnswer, tag=95):
     """The response to ``HashesQuery``, with the node's current hashes."""
 
     tables_path = ("catalog", "tables")
@@ -91,7 +94,7 @@ class HashesAnswer(Message, tag=95):
     counts_machines: dict[int, bool] = {}
 
 
-class CopyQuery(Message, tag=96):
+class CopyQuery(ReadRequest, tag=96):
     """Client to node: requests the records in some leaves.
 
     The response is ``CopyAnswer``. The node serves the request as background work.
@@ -103,8 +106,10 @@ class CopyQuery(Message, tag=96):
     start: bytes = b""
     hints: bool = False  # Read the records inside hints, and return them under their record keys.
 
+    has_large_response = True
 
-class CopyAnswer(Message, tag=97):
+
+class CopyAnswer(ClientAnswer, tag=97):
     """The response to ``CopyQuery``, with one page of records."""
 
     request: int
@@ -115,7 +120,7 @@ class CopyAnswer(Message, tag=97):
     unreliable: list[int] = []
 
 
-class RestoreQuery(Message, tag=98):
+class RestoreQuery(ChangeRequest, tag=98):
     """Client to owner: merges whole records of one partition into a table, on all owners.
 
     The response is ``RestoreAnswer``. Send it only to nodes that announce it in ``Welcome``. It can
@@ -127,8 +132,10 @@ class RestoreQuery(Message, tag=98):
     table_id: bytes
     rows: list[tuple[bytes, bytes, bytes]]  # Partition key, sort key and record, in any order.
 
+    is_audited = False
 
-class RestoreAnswer(Message, tag=99):
+
+class RestoreAnswer(ClientAnswer, tag=99):
     """The response to ``RestoreQuery``."""
 
     request: int
@@ -138,6 +145,3 @@ class RestoreAnswer(Message, tag=99):
 
 
 BackupQuery = HashesQuery | CopyQuery
-BackupMessage = (
-    BackupQuery | HashesAnswer | CopyAnswer | RestoreQuery | RestoreAnswer | RestorableNews
-)

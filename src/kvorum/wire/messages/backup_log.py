@@ -10,7 +10,9 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import DiskMark, Message
+from kvorum.durations import LONG_POLL_HEDGE
+from kvorum.wire.messages import DiskMark
+from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
 READER_ID_BYTES_MAX: Final = 32
 LEASE_SECONDS_MAX: Final = 86_400
@@ -42,7 +44,7 @@ class LogState(IntEnum):
     NO_LOG = 4  # The node keeps its data in memory only.
 
 
-class LogQuery(Message, tag=220):
+class LogQuery(ReadRequest, tag=220):
     """Client to node: requests the end of the log, and asks the node to keep the log.
 
     The node responds with ``LogAnswer`` once it has applied the Raft entries that it has now.
@@ -58,8 +60,12 @@ class LogQuery(Message, tag=220):
     # Asks the node to tell all readers that somebody is waiting for their next restore point.
     wants_save: bool = False
 
+    has_large_response = True
+    # The node waits for Raft or for the background budget. A repetition would only add load.
+    hedge_delay = LONG_POLL_HEDGE
 
-class LogAnswer(Message, tag=221):
+
+class LogAnswer(ClientAnswer, tag=221):
     """The response to ``LogQuery``."""
 
     request: int
@@ -81,15 +87,19 @@ class LogAnswer(Message, tag=221):
     counts_machines: dict[int, bool] = {}  # As in ``HashesAnswer``.
 
 
-class FramesQuery(Message, tag=222):
+class FramesQuery(ReadRequest, tag=222):
     """Client to node: requests the frames between two positions, as background work."""
 
     request: int
     after: LogPosition
     until: LogPosition
 
+    has_large_response = True
+    # The node waits for Raft or for the background budget. A repetition would only add load.
+    hedge_delay = LONG_POLL_HEDGE
 
-class FramesAnswer(Message, tag=223):
+
+class FramesAnswer(ClientAnswer, tag=223):
     """The response to ``FramesQuery``, with one page of whole frames."""
 
     request: int
@@ -97,6 +107,3 @@ class FramesAnswer(Message, tag=223):
     next: LogPosition  # The start of the next page. After the last page, it equals ``until``.
     frames: bytes = b""
     salt: int = 0  # The seed of the frames' checksums.
-
-
-BackupLogMessage = LogQuery | LogAnswer | FramesQuery | FramesAnswer

@@ -1,13 +1,13 @@
 """The bulk put that the importers of earlier releases send."""
 
-from kvorum.wire.messages.base import Message
+from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
 # Partition key, sort key, content type, value, and expiry time (wall clock in microseconds, or 0
 # for never).
 BulkRow = tuple[bytes, bytes, bytes, bytes, int]
 
 
-class BulkPut(Message, tag=122):
+class BulkPut(ReadRequest, tag=122):
     """Client to node: overwrites the value of each row's key. Only older importers send this.
 
     The response is ``BulkTaken`` or ``ControlRefused``. Nodes write nothing and report all rows as
@@ -24,7 +24,7 @@ class BulkPut(Message, tag=122):
     rows: list[BulkRow]
 
 
-class BulkTaken(Message, tag=123):
+class BulkTaken(ClientAnswer, tag=123):
     """The response to ``BulkPut``. All rows were written except those in ``left``."""
 
     request: int

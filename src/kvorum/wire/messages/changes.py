@@ -7,7 +7,7 @@ record may have changed.
 
 from typing import Final
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, LongPoll
 
 # A special Raft log index in a change feed position: start at the current end of the log.
 NOW: Final = -1
@@ -30,7 +30,7 @@ DELETE_ADVICE: Final = "or delete its saved position with: kvorum delete"
 Change = tuple[int, int, int, bool, bytes, bytes]
 
 
-class ChangesQuery(Message, tag=152):
+class ChangesQuery(LongPoll, tag=152):
     """Requests the changes after a change feed position. The response is ``ChangesAnswer``.
 
     A client can send this request to any node. For partitions that it does not store itself, the
@@ -49,8 +49,10 @@ class ChangesQuery(Message, tag=152):
     # members that have reported no write (``features/targeted_search.py``).
     may_skip: bool = False
 
+    has_large_response = True
 
-class ChangesAnswer(Message, tag=153):
+
+class ChangesAnswer(ClientAnswer, tag=153):
     """The response to ``ChangesQuery``. Each partition's changes are in log order."""
 
     request: int
@@ -75,7 +77,7 @@ BEHIND: Final = 1  # Read the lock, but do not join the queue in its record.
 FREE: Final = 2  # The lock seems to be free, and it is your turn. Write it without a read.
 
 
-class WaitQuery(Message, tag=150):
+class WaitQuery(LongPoll, tag=150):
     """Client to node: waits until a key's record may have changed.
 
     ``mark`` identifies the version that the client saw last. The request is sent only to nodes that
@@ -100,7 +102,7 @@ class WaitQuery(Message, tag=150):
     follows_release: bool = False
 
 
-class WaitAnswer(Message, tag=151):
+class WaitAnswer(ClientAnswer, tag=151):
     """The response to ``WaitQuery``. Either the record may have changed, or the wait timed out."""
 
     request: int

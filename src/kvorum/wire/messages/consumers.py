@@ -8,7 +8,8 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.overrides import override
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, LongPoll, Message, ReadRequest
 
 CANDIDATES_MAX: Final = 1000  # The highest ``limit`` of a ``CandidatesQuery``.
 # The partition key and sort key of a record that differs from its receipt. The third item is the
@@ -31,7 +32,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, gc=False):
     idle_for: int = -1
 
 
-class ConsumerOpen(Message, tag=190):
+class ConsumerOpen(ChangeRequest, tag=190):
     """Client to node: looks up a consumer, and optionally creates it.
 
     The response is ``ConsumerAnswer``, which is empty if the consumer does not exist.
@@ -42,8 +43,16 @@ class ConsumerOpen(Message, tag=190):
     name: str
     create: bool
 
+    is_audited = False
+    is_repeatable = True
 
-class ConsumerDrop(Message, tag=191):
+    @property
+    @override
+    def changes_state(self) -> bool:
+        return self.create
+
+
+class ConsumerDrop(ChangeRequest, tag=191):
     """Client to node: drops a consumer with its receipts and its lease.
 
     The response is ``ConsumerAnswer``, which is empty if the consumer did not exist.
@@ -53,8 +62,11 @@ class ConsumerDrop(Message, tag=191):
     table_id: bytes
     name: str
 
+    # A repetition on another node could drop the next consumer of the same name.
+    is_repeatable = False
 
-class ConsumerList(Message, tag=192):
+
+class ConsumerList(ReadRequest, tag=192):
     """Client to node: lists consumers. The response is ``ConsumerAnswer``."""
 
     request: int
@@ -62,7 +74,7 @@ class ConsumerList(Message, tag=192):
     with_backlog: bool
 
 
-class ConsumerAnswer(Message, tag=193):
+class ConsumerAnswer(ClientAnswer, tag=193):
     """The response to ``ConsumerOpen``, ``ConsumerDrop`` and ``ConsumerList``."""
 
     request: int
@@ -71,7 +83,7 @@ class ConsumerAnswer(Message, tag=193):
     max_clock_skew: int  # The node's bound on clock skew in microseconds.
 
 
-class CandidatesQuery(Message, tag=194):
+class CandidatesQuery(LongPoll, tag=194):
     """Client to node: requests keys whose records differ from a consumer's receipts.
 
     The response is ``CandidatesAnswer``. It is sent when there are such keys, or after ``wait_ms``.
@@ -86,7 +98,7 @@ class CandidatesQuery(Message, tag=194):
     may_skip: bool = False
 
 
-class CandidatesAnswer(Message, tag=195):
+class CandidatesAnswer(ClientAnswer, tag=195):
     """The response to ``CandidatesQuery``."""
 
     request: int
@@ -125,15 +137,3 @@ class LocalCandidates(Message, tag=197):
     in_first_scan: bool = False  # As in ``CandidatesAnswer``.
     idle_for: int = -1  # As in ``ConsumerEntry``.
     expires_in: int = -1  # Unused, but keeps the positions of later fields.
-
-
-ConsumerMessage = (
-    ConsumerOpen
-    | ConsumerDrop
-    | ConsumerList
-    | ConsumerAnswer
-    | CandidatesQuery
-    | CandidatesAnswer
-    | LocalCandidatesQuery
-    | LocalCandidates
-)

@@ -1,9 +1,10 @@
 """Messages of the DynamoDB API: calls on the native port, and queries between nodes."""
 
-from kvorum.wire.messages import Message
+from kvorum.overrides import override
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, Message
 
 
-class DynamoQuery(Message, tag=180):
+class DynamoQuery(ChangeRequest, tag=180):
     """Client to node: runs one DynamoDB operation with the rights of the connection's user.
 
     It is sent only to nodes that announce it in ``Welcome``. The response is ``DynamoAnswer``.
@@ -17,8 +18,16 @@ class DynamoQuery(Message, tag=180):
     call_id: str = ""
     attempt: int = 1
 
+    is_audited = False
+    is_repeatable = True
 
-class DynamoAnswer(Message, tag=181):
+    @property
+    @override
+    def changes_state(self) -> bool:
+        return bool(self.call_id)
+
+
+class DynamoAnswer(ClientAnswer, tag=181):
     """The response to ``DynamoQuery``, with the HTTP status and body of the DynamoDB API."""
 
     request: int

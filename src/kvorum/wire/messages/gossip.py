@@ -15,7 +15,7 @@ from kvorum.model.cluster.member_status import MemberStatus
 from kvorum.model.cluster.topology import EpochNote, HomeChange, Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import Message
 
 
 class GossipMessage(Message):
@@ -180,18 +180,3 @@ class TopologyPull(GossipMessage, tag=49):
     # The version (epoch) of the sender's newest topology, or 0 if the sender needs the complete
     # document.
     epoch: int
-
-
-AnyGossipMessage = (
-    Probe
-    | ProbeAck
-    | ProbeRequest
-    | ProbeRelayed
-    | ProbeNack
-    | PushPull
-    | PushPullResponse
-    | TopologyPush
-    | TopologyDelta
-    | PromotionDelta
-    | TopologyPull
-)

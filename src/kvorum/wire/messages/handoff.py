@@ -4,7 +4,7 @@ They travel between members on control connections. The hinted records themselve
 in batches.
 """
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import Message
 
 
 class HandoffOffer(Message, tag=60):
@@ -44,6 +44,3 @@ class CoverageResponse(Message, tag=63):
     # One byte per key, which says whether the owner has the hinted version or a newer one: 0 for
     # no, 1 for yes but only in memory (on a node without a disk), and 2 for yes and on disk.
     states: bytes
-
-
-HandoffMessage = HandoffOffer | HandoffCredit | CoverageQuery | CoverageResponse

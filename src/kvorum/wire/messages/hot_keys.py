@@ -4,14 +4,14 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
 MEASUREMENT_SECONDS_MAX: Final = 300
 # A longer key is sent as its first bytes, followed by a hash that tells such keys apart.
 KEY_PREFIX_BYTES: Final = 256
 
 
-class TopQuery(Message, tag=380):
+class TopQuery(ReadRequest, tag=380):
     """Client to node: counts the requests of the node's clients for ``duration_ms`` from now.
 
     The response is ``TopAnswer`` at the end of that time, or ``ControlRefused``.
@@ -33,7 +33,7 @@ class KeyCount(msgspec.Struct, array_like=True, gc=False):
     error: int
 
 
-class TopAnswer(Message, tag=381):
+class TopAnswer(ClientAnswer, tag=381):
     """The response to ``TopQuery``."""
 
     request: int

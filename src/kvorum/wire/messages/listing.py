@@ -10,13 +10,13 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, Message, ReadRequest
 
 PAGE_KEYS_MAX: Final = 1000
 KeyPair = tuple[bytes, bytes]  # Partition key and sort key.
 
 
-class KeysQuery(Message, tag=84):
+class KeysQuery(ReadRequest, tag=84):
     """Client to node: requests the next page of a table's keys that have a value.
 
     The response is ``KeysAnswer`` or ``ControlRefused``.
@@ -34,8 +34,10 @@ class KeysQuery(Message, tag=84):
     # The client needs only partition keys, so the page may omit all but one sort key of each.
     skips_sort_keys: bool = False
 
+    has_large_response = True
 
-class KeysAnswer(Message, tag=85):
+
+class KeysAnswer(ClientAnswer, tag=85):
     """The response to ``KeysQuery``, with one page of keys.
 
     A page may be short or empty even if the listing is not complete.

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kvorum.wire.messages.base import Message
+from kvorum.wire.messages.base import ClientAnswer, Message, ReadRequest
 
 # The maximum number of keys in one ``LocalQuery``.
 LOCAL_KEYS_MAX: Final = 1_000
@@ -41,7 +41,7 @@ class LocalRecord(Message, tag=15):
     volatile: bool = False  # The node keeps its data only in memory.
 
 
-class ExplainQuery(Message, tag=31):
+class ExplainQuery(ReadRequest, tag=31):
     """Client to node: requests each replica's record of a key.
 
     The response is ``ExplainAnswer``, and is sent within a second.
@@ -53,7 +53,7 @@ class ExplainQuery(Message, tag=31):
     sort_key: bytes
 
 
-class ExplainAnswer(Message, tag=32):
+class ExplainAnswer(ClientAnswer, tag=32):
     """The response to ``ExplainQuery``."""
 
     request: int
@@ -66,7 +66,7 @@ class ExplainAnswer(Message, tag=32):
     resolution: int = 0  # The table's conflict resolution mode.
 
 
-class LocalQuery(Message, tag=88):
+class LocalQuery(ReadRequest, tag=88):
     """Client to node: requests the node's local records of some keys.
 
     The response is ``LocalAnswer``.
@@ -77,7 +77,7 @@ class LocalQuery(Message, tag=88):
     keys: list[tuple[bytes, bytes]]  # Up to ``LOCAL_KEYS_MAX`` pairs of partition key and sort key.
 
 
-class LocalAnswer(Message, tag=89):
+class LocalAnswer(ClientAnswer, tag=89):
     """The response to ``LocalQuery``. The records are read without read repair."""
 
     request: int

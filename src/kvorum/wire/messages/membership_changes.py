@@ -4,8 +4,9 @@ Members report their progress to the planner (``features/rebalancing/controller.
 tools and joining nodes connect as clients, and can send a membership change to any node.
 """
 
+from kvorum.durations import MEMBER_CHANGE_HEDGE
 from kvorum.model.cluster.topology import Word
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, Message
 
 
 class MoveProgressReport(Message, tag=102):
@@ -25,7 +26,15 @@ class MoveProgressQuery(Message, tag=103):
     """
 
 
-class JoinQuery(Message, tag=104):
+class MembershipRequest(ChangeRequest):
+    """Base class of the requests that change the topology."""
+
+    # A node responds with success if its topology already contains the change.
+    is_repeatable = True
+    hedge_delay = MEMBER_CHANGE_HEDGE
+
+
+class JoinQuery(MembershipRequest, tag=104):
     """Client to node: asks to add a new member. The response is ``JoinAnswer``.
 
     If a member with this name and address already exists, the response describes that member. This
@@ -42,7 +51,7 @@ class JoinQuery(Message, tag=104):
     region: str = ""  # The region to join, or empty for the default region.
 
 
-class JoinAnswer(Message, tag=105):
+class JoinAnswer(ClientAnswer, tag=105):
     """The response to ``JoinQuery``, which confirms that the joining node is now a member."""
 
     request: int
@@ -50,7 +59,7 @@ class JoinAnswer(Message, tag=105):
     document: bytes  # A topology that includes the new member, with which the node can start.
 
 
-class MemberChange(Message, tag=106):
+class MemberChange(MembershipRequest, tag=106):
     """Client to node: requests a change to one member. The response is ``MemberChanged``."""
 
     request: int
@@ -68,7 +77,7 @@ class MemberChange(Message, tag=106):
     of_region: bool = False
 
 
-class RecoverQuery(Message, tag=108):
+class RecoverQuery(MembershipRequest, tag=108):
     """Client to node: declares members or entire regions lost, so that the cluster can continue.
 
     The response is ``MemberChanged``. This is needed when a majority of the voters, or their disks,
@@ -81,7 +90,7 @@ class RecoverQuery(Message, tag=108):
     regions: list[str] = []  # The names of the regions that are lost with all their members.
 
 
-class SpreadQuery(Message, tag=750):
+class SpreadQuery(MembershipRequest, tag=750):
     """Client to node: asks to move replicas that share a machine onto different machines.
 
     The response is ``MemberChanged``. See ``model/placement/machine_spread.py``.
@@ -90,7 +99,7 @@ class SpreadQuery(Message, tag=750):
     request: int
 
 
-class MemberChanged(Message, tag=107):
+class MemberChanged(ClientAnswer, tag=107):
     """The response to ``MemberChange``, which confirms that the change has been agreed on."""
 
     request: int
@@ -112,17 +121,3 @@ class ForgetResponse(Message, tag=361):
     # Why the member must stay, as a text to show after the sender's name. Empty if it agrees.
     objection: str
     is_overdue: bool  # The sender has considered the member dead for ``forget_after_s``.
-
-
-MembershipMessage = (
-    MoveProgressReport
-    | MoveProgressQuery
-    | JoinQuery
-    | JoinAnswer
-    | MemberChange
-    | MemberChanged
-    | RecoverQuery
-    | SpreadQuery
-    | ForgetQuery
-    | ForgetResponse
-)

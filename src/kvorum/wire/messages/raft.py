@@ -3,7 +3,7 @@
 Log entries travel in batches instead (``features/atomic/raft/append_entries.py``).
 """
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import Message
 
 
 class RequestVote(Message, tag=140):
@@ -67,7 +67,3 @@ class DiskProbe(Message, tag=460):
 
 class DiskProbeResponse(Message, tag=461):
     """Says that the sync which a ``DiskProbe`` asked for has finished."""
-
-
-HungDiskMessage = DiskProbe | DiskProbeResponse
-RaftMessage = RequestVote | RequestVoteResponse | RaftWakeUp | RaftTerms

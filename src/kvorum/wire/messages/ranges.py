@@ -8,13 +8,13 @@ a ``RangeChunkQuery``, and the payload of its response is a ``RangeChunkResponse
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
 # A sort key and the payload of a get response, which is empty if values were not requested.
 RangeRow = tuple[bytes, bytes]
 
 
-class RangeQuery(Message, tag=120):
+class RangeQuery(ReadRequest, tag=120):
     """Client to node: requests the records of a partition key that have a value, by sort key.
 
     The response is ``RangeAnswer`` or ``ControlRefused``.
@@ -32,7 +32,7 @@ class RangeQuery(Message, tag=120):
     sloppy: int = 255  # Whether fallback nodes may replace owners, or 255 for the table's setting.
 
 
-class RangeAnswer(Message, tag=121):
+class RangeAnswer(ClientAnswer, tag=121):
     """The response to ``RangeQuery``. A page may be short or empty even if more rows follow."""
 
     request: int

@@ -1,9 +1,9 @@
 """The request for a read that includes every write in a given causal context."""
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ReadRequest
 
 
-class AfterQuery(Message, tag=160):
+class AfterQuery(ReadRequest, tag=160):
     """Client to node: reads a key like a get, but the result includes all writes in ``context``.
 
     It is sent only to nodes that announce it in ``Welcome``. The response is that of a get, or

@@ -21,7 +21,7 @@ from typing import Annotated
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import Message
 
 # A counter or id that cannot be negative. The decoder rejects a negative number as malformed.
 NonNegative = Annotated[int, msgspec.Meta(ge=0)]
@@ -157,15 +157,3 @@ class ReapDrop(Message, tag=77):
     # epoch ignores the message.
     epoch: NonNegative
     reaped: list[ReapedKey]
-
-
-ReapMessage = (
-    GenerationStates
-    | GenerationQuery
-    | GenerationState
-    | ReapPrepare
-    | ReapPrepareResponse
-    | ReapCommit
-    | ReapCommitted
-    | ReapDrop
-)

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, Message, ReadRequest
 from kvorum.wire.messages.listing import KeyPair
 
 # A partition key, a sort key, and the payload of a get response. The payload is empty if the client
@@ -20,7 +20,7 @@ FULL_PAGE: Final = 1000  # The value of ``RecordPageAnswer.fill`` for a page tha
 GATHERED_PAGES: Final = 4
 
 
-class RecordPageQuery(Message, tag=210):
+class RecordPageQuery(ReadRequest, tag=210):
     """Client to node: requests the first records with a value in a range of the ring.
 
     The node should own the partition of ``start``. The response is ``RecordPageAnswer`` or
@@ -35,8 +35,10 @@ class RecordPageQuery(Message, tag=210):
     with_sort_keys: bool  # Whether records that have a sort key are returned too.
     r: int  # The read quorum for each record, or 0 for the table's setting.
 
+    has_large_response = True
 
-class RecordPageAnswer(Message, tag=211):
+
+class RecordPageAnswer(ClientAnswer, tag=211):
     """The response to ``RecordPageQuery``, with one page of records in ring order."""
 
     request: int

@@ -1,6 +1,6 @@
 """Messages that make retries safe or needless, and that slow down bulk calls."""
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientAnswer, Message
 
 
 class PutIdQuery(Message, tag=251):
@@ -21,13 +21,13 @@ class PutIdResponse(Message, tag=252):
     certain_us: int = 0
 
 
-class Contention(Message, tag=253):
+class Contention(ClientAnswer, tag=253):
     """Node to client: other clients are waiting behind this client's batches of requests."""
 
     request: int  # Always 0, because this message is not a response.
 
 
-class Progress(Message, tag=420):
+class Progress(ClientAnswer, tag=420):
     """Node to the client or node that opened the connection: a frame is still arriving.
 
     It is sent only if the ``Hello`` has asked for it (see ``wire/progress.py``).
@@ -35,6 +35,3 @@ class Progress(Message, tag=420):
 
     request: int  # Always 0, because this message is not a response.
     bytes_per_second: int
-
-
-RetryMessage = PutIdQuery | PutIdResponse | Contention | Progress

@@ -1,6 +1,7 @@
 """Messages about rolled-back disks (``protocol/health/rollbacks.py``)."""
 
 from kvorum.wire.messages import DiskMark, Message
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer
 
 
 class DiskProgress(Message, tag=235):
@@ -11,16 +12,15 @@ class DiskProgress(Message, tag=235):
     counts_machines: bool = False
 
 
-class RollbackClear(Message, tag=236):
+class RollbackClear(ChangeRequest, tag=236):
     """Client to node: accepts the node's disk as it is. The response is ``RollbackCleared``."""
 
     request: int
 
+    is_repeatable = True
 
-class RollbackCleared(Message, tag=237):
+
+class RollbackCleared(ClientAnswer, tag=237):
     """Confirms that the node no longer reports or suspects a rollback, even after a restart."""
 
     request: int
-
-
-RollbackMessage = DiskProgress | RollbackClear | RollbackCleared

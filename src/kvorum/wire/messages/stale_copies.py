@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, ReadRequest
 
 # The maximum number of stale records on one page or in one ``AsideDiscard``.
 ASIDE_PAGE_MAX: Final = 256
@@ -31,7 +31,7 @@ class CopyAside(msgspec.Struct, array_like=True, gc=False):
     hint_for: list[int] = []
 
 
-class AsideQuery(Message, tag=90):
+class AsideQuery(ReadRequest, tag=90):
     """Client to node: lists the records that were set aside as stale, from ``start`` on.
 
     The response is ``AsideAnswer``.
@@ -42,14 +42,14 @@ class AsideQuery(Message, tag=90):
     limit: int  # At most ``ASIDE_PAGE_MAX``. The page may be shorter if the records are large.
 
 
-class AsideAnswer(Message, tag=91):
+class AsideAnswer(ClientAnswer, tag=91):
     """The response to ``AsideQuery``. The listing is complete only when a page is empty."""
 
     request: int
     copies: list[CopyAside]
 
 
-class AsideDiscard(Message, tag=92):
+class AsideDiscard(ChangeRequest, tag=92):
     """Client to node: permanently deletes records that were set aside as stale.
 
     The response is ``AsideDiscarded``.
@@ -59,8 +59,10 @@ class AsideDiscard(Message, tag=92):
     # The key and digest of each record to delete. A record whose digest has changed is not deleted.
     copies: list[tuple[bytes, bytes]]
 
+    is_repeatable = True
 
-class AsideDiscarded(Message, tag=93):
+
+class AsideDiscarded(ClientAnswer, tag=93):
     """The response to ``AsideDiscard``."""
 
     request: int
@@ -68,4 +70,3 @@ class AsideDiscarded(Message, tag=93):
 
 
 StaleCopyRequest = AsideQuery | AsideDiscard
-StaleCopyMessage = StaleCopyRequest | AsideAnswer | AsideDiscarded

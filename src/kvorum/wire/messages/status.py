@@ -5,10 +5,10 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages.base import Message
+from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
 
-class StatusQuery(Message, tag=29):
+class StatusQuery(ReadRequest, tag=29):
     """Client to node: requests the node's status. The response is ``StatusAnswer``."""
 
     request: int
@@ -174,7 +174,7 @@ class Bottleneck(StrEnum):
     CPU = "cpu"  # Background work may use all of the node's time, and does.
 
 
-class StatusAnswer(Message, tag=30):
+class StatusAnswer(ClientAnswer, tag=30):
     """The response to ``StatusQuery``. Counters start at zero when the node starts."""
 
     request: int

@@ -8,7 +8,7 @@ import msgspec
 from kvorum.model.table_options import OPTION_TYPES, OptionValue
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
-from kvorum.wire.messages.base import Message
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, Message, ReadRequest
 
 
 class BackupReport(msgspec.Struct, frozen=True, array_like=True):
@@ -57,20 +57,20 @@ class TablesUpdated(Message, tag=13):
     rivals: list[TableSettings] = []
 
 
-class TableQuery(Message, tag=23):
+class TableQuery(ReadRequest, tag=23):
     """Client to node: looks up a table by name. The response is ``TableAnswer``."""
 
     request: int
     name: str
 
 
-class TableList(Message, tag=24):
+class TableList(ReadRequest, tag=24):
     """Client to node: lists all tables. The response is ``TableAnswer``."""
 
     request: int
 
 
-class TableAnswer(Message, tag=25):
+class TableAnswer(ClientAnswer, tag=25):
     """The response to every request that reads or changes table settings."""
 
     tables_path = ("tables",)
@@ -86,7 +86,7 @@ class TableAnswer(Message, tag=25):
     about: bool = True  # The sizes are estimates.
 
 
-class TableSpec(Message):
+class TableSpec(ChangeRequest):
     """Base class of the requests that specify a table's settings (``TableOptions``).
 
     Each setting of the first release has its own field, whose default means "not specified". Later
@@ -157,7 +157,7 @@ class TableSet(TableSpec, tag=27):
     more: dict[str, OptionValue] = {}
 
 
-class OptionsRestore(Message, tag=450):
+class OptionsRestore(ChangeRequest, tag=450):
     """Client to node: replaces all extra options of a table that is being restored.
 
     Unlike ``TableSet``, this accepts options that are unknown or fixed at creation. The response is
@@ -169,7 +169,7 @@ class OptionsRestore(Message, tag=450):
     options: dict[str, OptionValue]
 
 
-class TableDrop(Message, tag=28):
+class TableDrop(ChangeRequest, tag=28):
     """Client to node: drops a table. The response is ``TableAnswer``.
 
     The table's records become unreadable at once, and are removed in the background.

@@ -2,10 +2,11 @@
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.overrides import override
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer
 
 
-class TraceQuery(Message, tag=80):
+class TraceQuery(ChangeRequest, tag=80):
     """Client to node: runs a get or a put and traces it. The response is ``TraceAnswer``."""
 
     request: int
@@ -17,6 +18,13 @@ class TraceQuery(Message, tag=80):
     context: bytes = b""  # The causal context of the put.
     quorum: int = 0  # The value of ``r`` or ``w``, or 0 for the table's setting.
     client: bytes = b""  # Eight random bytes that serve as the client id of the traced put.
+
+    is_audited = False
+
+    @property
+    @override
+    def changes_state(self) -> bool:
+        return self.put
 
 
 class TraceEvent(msgspec.Struct, array_like=True, gc=False):
@@ -30,13 +38,10 @@ class TraceEvent(msgspec.Struct, array_like=True, gc=False):
     detail: str = ""  # A human-readable description.
 
 
-class TraceAnswer(Message, tag=81):
+class TraceAnswer(ClientAnswer, tag=81):
     """The response to ``TraceQuery``, sent when all replicas have responded or after one second."""
 
     request: int
     coordinator: int  # The member id of the node that coordinated the request.
     answer: bytes  # The response frame that the client would have received without tracing.
     events: list[TraceEvent]  # In chronological order.
-
-
-TraceMessage = TraceQuery | TraceAnswer

@@ -1,10 +1,10 @@
 """Messages with which clients list and change users and their access rights."""
 
 from kvorum.model.users import AclRegister
-from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, ReadRequest
 
 
-class UserList(Message, tag=130):
+class UserList(ReadRequest, tag=130):
     """Client to node: lists all users. The response is ``UserAnswer``."""
 
     request: int
@@ -13,7 +13,7 @@ class UserList(Message, tag=130):
     everything: bool = False
 
 
-class UserChange(Message, tag=131):
+class UserChange(ChangeRequest, tag=131):
     """Client to node: changes one user. The response is ``UserAnswer`` or ``ControlRefused``."""
 
     request: int
@@ -30,7 +30,7 @@ class UserChange(Message, tag=131):
     registers: list[AclRegister] = []
 
 
-class UserAnswer(Message, tag=132):
+class UserAnswer(ClientAnswer, tag=132):
     """The response to every request that lists or changes users."""
 
     request: int
@@ -45,6 +45,3 @@ class UserAnswer(Message, tag=132):
     # A fingerprint of the secret from which user keys are derived. It is sent only if
     # ``is_everything`` is set, and is empty without TLS.
     secret_id: str = ""
-
-
-UserMessage = UserList | UserChange | UserAnswer

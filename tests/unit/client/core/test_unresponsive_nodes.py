@@ -25,11 +25,11 @@ from kvorum.wire.messages import (
     ControlRefused,
     ExplainAnswer,
     ExplainQuery,
+    Message,
     TableAnswer,
     TableQuery,
 )
 from kvorum.wire.messages.membership_changes import MemberChange
-from kvorum.wire.messages.union import Control
 from tests.support.fakes.scripted_session import (
     SECOND,
     DecodedRequest,
@@ -186,7 +186,7 @@ def test_responsive_node_gets_extra_time_for_a_membership_change(
     assert [query for member in others for query in world.questions(member) if is_change(query)]
 
 
-def is_change(question: Control) -> bool:
+def is_change(question: Message) -> bool:
     return isinstance(question, MemberChange)
 
 

@@ -1,6 +1,6 @@
 """Tests authorization. The tables here list the right that each request and HTTP route needs."""
 
-from typing import get_args
+from types import SimpleNamespace
 
 import pytest
 
@@ -34,32 +34,17 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED
-from kvorum.wire.messages import BulkPut, Message
-from kvorum.wire.messages.activity import ActivityQuery
-from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
-from kvorum.wire.messages.backup_log import FramesQuery, LogPosition, LogQuery
-from kvorum.wire.messages.changes import WaitQuery
-from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.base import ClientRequest
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.hot_keys import TopQuery
-from kvorum.wire.messages.layout import LayoutChange
 from kvorum.wire.messages.listing import KeysQuery
-from kvorum.wire.messages.membership_changes import (
-    JoinQuery,
-    MemberChange,
-    RecoverQuery,
-    SpreadQuery,
-)
-from kvorum.wire.messages.ranges import RangeQuery
-from kvorum.wire.messages.read_your_writes import AfterQuery
-from kvorum.wire.messages.record_pages import RecordPageQuery
-from kvorum.wire.messages.rollbacks import RollbackClear
-from kvorum.wire.messages.stale_copies import AsideDiscard, AsideQuery
 from kvorum.wire.messages.tracing import TraceQuery
-from kvorum.wire.messages.union import Control
-from kvorum.wire.messages.users import UserChange, UserList
+from kvorum.wire.messages.union import CONTROL_TYPES
 from tests.support.fakes.recording import OneNode
 from tests.support.mentions import assert_mentions
+from tests.support.rights.case import Need
+from tests.support.rights.native_protocol import CASES
 
 SECRET = b"secret"
 ID = DEFAULT_TABLE_ID
@@ -83,50 +68,39 @@ NONE = b""
 CONSUMER = ConsumerId(ID, "copy", 0)
 PUT = (b"k", NONE, NONE, b"v", NONE, b"client-1", 1, 0, 0, 0, 255, 255, 0)
 
+USERS_WITH = {
+    Need.LOGIN: ALL,
+    Need.MONITOR: WATCH,
+    Need.READ: READ,
+    Need.WRITE: WRITE,
+    Need.ADMIN: ADMIN,
+    Need.CLUSTER: OWN,
+}
+# These cases also need a right for a new name or for the consumers' tables, which ``USERS`` lack.
+NEED_SECOND_RIGHT = {
+    "TableCreate", "TableSet (rename)", "ConsumerOpen", "ConsumerDrop", "CandidatesQuery",
+    "TableQuery (receipts)",
+}  # fmt: skip
+
+
+def request_of(name: str) -> Message:
+    """Return the message that a case of the rights matrix sends, here for the default table."""
+    table = SimpleNamespace(
+        id=ID, name="default", receipts=CONSUMER.receipts_table, new_name=lambda: "defaults"
+    )
+    given = "default" if name.startswith("Table") else NONE
+    return CASES[name].call(SimpleNamespace(send=lambda message: message), table, given)
+
+
 REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
-    (wire.TopologyQuery(1), ALL),
-    (wire.TableQuery(1, "default"), READ),
-    (wire.TableList(1), ALL),  # Each user sees only its own tables.
+    *(
+        (request_of(name), OWN if name in NEED_SECOND_RIGHT else USERS_WITH[case.need])
+        for name, case in CASES.items()
+        if not name.startswith(("get", "put"))
+    ),
     # The table already exists, so this request changes nothing.
     (wire.TableCreate(1, "default", resolution="lww"), READ),
-    (wire.TableCreate(1, "defaults"), OWN),
-    (wire.TableSet(1, "default"), ADMIN),
-    (wire.TableSet(1, "default", new_name="more"), OWN),
-    (wire.OptionsRestore(1, "default", {}), ADMIN),
-    (wire.TableDrop(1, "default"), ADMIN),
-    (wire.StatusQuery(1), WATCH),
-    (wire.ExplainQuery(1, ID, b"k", NONE), READ),
-    (wire.LocalQuery(1, ID, [(b"k", NONE)]), READ),
-    (KeysQuery(1, ID, NONE, NONE, 1), READ),
-    (RecordPageQuery(1, ID, NONE, NONE, NONE, True, 0), READ),
-    (RangeQuery(1, ID, b"k", NONE, None, False, 1, False), READ),
-    (WaitQuery(1, ID, b"k", NONE), READ),
-    (AfterQuery(1, ID, b"k", NONE, b"context"), READ),
-    (BulkPut(1, ID, b"client-1", 1, []), WRITE),
-    (TraceQuery(1, ID, b"k"), READ),
     (TraceQuery(1, ID, b"k", put=True, client=b"client-1"), WRITE),
-    (ConsumerOpen(1, ID, "copy", True), OWN),
-    (ConsumerDrop(1, ID, "copy"), OWN),
-    (CandidatesQuery(1, CONSUMER.receipts_table, 1, 0), OWN),
-    (ActivityQuery(1, ID, [], 0), READ),
-    (ConsumerList(1, ID, True), READ),
-    (ConsumerList(1, NONE, True), ALL),
-    (TopQuery(1, 1000, 10), OWN),
-    (AsideQuery(1, NONE, 1), OWN),
-    (AsideDiscard(1, []), OWN),
-    (RollbackClear(1), OWN),
-    (LayoutChange(1, "table"), OWN),
-    (HashesQuery(1, [0]), OWN),
-    (CopyQuery(1, [0]), OWN),
-    (LogQuery(1, b"reader", 60), OWN),
-    (FramesQuery(1, *[LogPosition(b"", b"", 0, b"", 0, 0, 0)] * 2), OWN),
-    (RestoreQuery(1, ID, []), ADMIN),
-    (JoinQuery(1, "d", "127.0.0.1", 1), OWN),
-    (MemberChange(1, "a", "leave"), OWN),
-    (RecoverQuery(1, []), OWN),
-    (SpreadQuery(1), OWN),
-    (UserList(1), OWN),
-    (UserChange(1, "eve", "add"), OWN),
 ]
 GET = get_frame(1, 0, ID, b"k", NONE, 0, 255)
 FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
@@ -174,9 +148,7 @@ def test_request_is_allowed_only_for_users_with_the_required_right(
 
 
 def test_every_client_request_type_has_an_authorization_test_case() -> None:
-    request_types = {
-        kind for kind in get_args(Control) if (kind.__doc__ or "").startswith("Client")
-    }
+    request_types = {kind for kind in CONTROL_TYPES if issubclass(kind, ClientRequest)}
     # Only real server processes handle DynamoQuery, so tests/cluster/dynamodb/test_tools.py checks
     # its rights.
     assert request_types == {type(request) for request, _ in REQUESTS_AND_USERS} | {DynamoQuery}
