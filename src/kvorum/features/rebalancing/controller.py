@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvorum.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP, QUERY_TIMEOUT
-from kvorum.errors import BadRequest, QuorumNotMet, Refused
+from kvorum.errors import QUORUM_NOT_MET, BadRequest, QuorumNotMet, Refused
 from kvorum.features.rebalancing.member_changes import (
     JoinChange,
     MemberUpdate,
@@ -44,6 +44,7 @@ from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.timers import Timer
 from kvorum.thresholds import REPLACE_AFTER_S
 from kvorum.wire.batch_client import RESPONSIVE
+from kvorum.wire.client_frames import unknown_frame
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
@@ -479,10 +480,14 @@ class RebalanceController:
                 successor = edit.proposal(topology, core.me)
             except Refused as error:
                 self._edits.remove(edit)
-                edit.finish(error)
+                if self.paxos.withdraw(edit):
+                    edit.finish(error)
+                else:
+                    text = f"the change may still take effect, although {error}"
+                    edit.finish(unknown_frame(edit.request.request, text, QUORUM_NOT_MET))
                 continue
             if self._awaited_peer(edit) is None:
-                self.paxos.propose(successor)
+                self.paxos.propose(successor, edit)
                 return
         if self.edited_file.moved:
             moved = self.edited_file.successor()
@@ -521,9 +526,9 @@ class RebalanceController:
                 member.name for member in topology.members if member.id in self.voters
             )
             text = (
-                f"the voters ({names}) did not agree on the change in time, but it may still "
-                "take effect. Check that a majority of them is running. If most of their disks "
-                "have been lost or replaced, use `kvorum topology recover`"
+                f"the voters ({names}) did not agree on the change in time. Check that a majority "
+                "of them is running. If most of their disks have been lost or replaced, use "
+                "`kvorum topology recover`"
             )
             if peer := self._awaited_peer(edit):
                 text = (

@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from kvorum.errors import BadRequest, Refused
+from kvorum.features.rebalancing.paxos import Proposal
 from kvorum.features.rebalancing.primary_region_change import start_promotion, target_primary_region
 from kvorum.features.rebalancing.transitions import next_member_id, recovered, successor_of
 from kvorum.model.cluster.host_checks import advertised_host_error
@@ -33,17 +34,19 @@ from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
     MemberChanged,
+    MembershipRequest,
     RecoverQuery,
     SpreadQuery,
 )
 
-W = TypeVar("W", bound=JoinQuery | MemberChange | RecoverQuery | SpreadQuery)
+W = TypeVar("W", bound=MembershipRequest)
 
 
-class RequestedChange(ABC, Generic[W]):
+class RequestedChange(Proposal, ABC, Generic[W]):
     """One requested change, and the client that is waiting for it."""
 
     def __init__(self, client: ClientChannel, request: W, now: int) -> None:
+        super().__init__()
         self.client = client
         self.request = request
         self.began_at = now

@@ -57,11 +57,20 @@ _encode_vote: Final = msgspec.msgpack.Encoder().encode
 _decode_vote: Final = msgspec.msgpack.Decoder(AcceptorState).decode
 
 
+class Proposal:
+    """A change that may be proposed in several ballots, and whose outcome a client awaits."""
+
+    def __init__(self) -> None:
+        # The epoch of the last topology with this change that the voters were asked to accept.
+        self.offered_epoch = 0
+
+
 class _Attempt:
     """The proposer's state for one ballot."""
 
-    def __init__(self, ballot: Ballot, topology: Topology) -> None:
+    def __init__(self, ballot: Ballot, topology: Topology, proposal: Proposal | None) -> None:
         self.ballot = ballot
+        self.proposal = proposal
         # The topology to propose: this node's own, or one that a voter has already accepted.
         self.topology = topology
         # The highest ballot under which any responding voter has accepted a topology.
@@ -118,7 +127,7 @@ class TopologyPaxos:
 
     # Proposing.
 
-    def propose(self, topology: Topology) -> None:
+    def propose(self, topology: Topology, proposal: Proposal | None = None) -> None:
         """Propose a successor topology, unless a ballot is already in progress.
 
         A ballot that takes too long is abandoned, and the caller must then propose its change
@@ -129,11 +138,22 @@ class TopologyPaxos:
             return
         self._highest += 1
         ballot = Ballot(self._highest, core.me, core.store.nonce)
-        attempt = _Attempt(ballot, with_note(core.ring.topology, topology, core.env.wall))
+        attempt = _Attempt(ballot, with_note(core.ring.topology, topology, core.env.wall), proposal)
         self._attempt = attempt
         self._ballot_timer.start(BALLOT_TIMEOUT.us)
         for voter in self.voters:
             self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
+
+    def withdraw(self, proposal: Proposal) -> bool:
+        """Stop proposing a change, and return whether it is certain that it will not be chosen.
+
+        Once a voter may have accepted the change, any later proposer can have to complete it.
+        """
+        if proposal.offered_epoch > self._core.ring.epoch:
+            return False
+        if self._attempt is not None and self._attempt.proposal is proposal:
+            self._end_attempt()
+        return True
 
     def _as_change(self, topology: Topology) -> TopologyDelta:
         """Encode a proposed topology as a difference from the current one."""
@@ -366,6 +386,8 @@ class TopologyPaxos:
         attempt.promised_by[member] = None
         if self.is_quorum(attempt.promised_by) and not self._awaits_sole_voter(attempt):
             attempt.is_in_phase_2 = True
+            if attempt.proposal is not None:
+                attempt.proposal.offered_epoch = attempt.topology.epoch
             epoch, change = self._core.ring.epoch, self._as_change(attempt.topology)
             for voter in self.voters:
                 self.send(voter, Accept(epoch, self._hash, attempt.ballot, b"", change))
