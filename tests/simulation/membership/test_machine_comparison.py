@@ -48,7 +48,7 @@ def backups_count_nodes(patch):
 
 
 def reads_count_nodes(patch):
-    patch.setattr(ReplicaSet, "missing_for_read", lambda _, nodes, r: r - count_bits(nodes))
+    patch.setattr(ReplicaSet, "missing_for_read", lambda _, nodes, r, __: r - count_bits(nodes))
     patch.setattr(ReplicaSet, "redundant_beside", lambda *_: 0)
 
 

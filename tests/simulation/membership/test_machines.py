@@ -9,6 +9,7 @@ import pytest
 
 import kvorum
 from kvorum.config import NodeConfig
+from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.rebalancing import transitions
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions
@@ -135,6 +136,60 @@ def test_six_machines_serve_all_keys_with_two_of_them_down(
         assert_serves_all_keys(client, b"at once")
         cluster.sleep(10)
         assert_serves_all_keys(client, b"after replace_after_s")
+
+
+def refused_reads(table: kvorum.Table[bytes], value: bytes, **options: Any) -> int:
+    """Count the keys whose reads are refused. All other keys must have this value."""
+    results = table.get_many(KEYS, return_exceptions=True, **options)
+    values = [one.value for one in results if not isinstance(one, TRANSIENT_ERRORS)]
+    assert values == [value] * len(values)
+    return len(KEYS) - len(values)
+
+
+@pytest.mark.parametrize("fault", [Cluster.kill, Cluster.pause, Cluster.partition])
+@pytest.mark.parametrize("cores", [2, 4])
+def test_one_of_two_machines_serves_all_reads_and_no_write(
+    cores: int, fault: Any, monkeypatch: Patch
+) -> None:
+    with cluster_with(monkeypatch, 2 * cores, servers=(1,) * cores + (2,) * cores) as cluster:
+        table = cluster.client().table("default")
+        table.put_many(dict.fromkeys(KEYS, b"kept"))
+        fault(cluster, "abcdefgh"[cores : 2 * cores])
+        assert refused_reads(table, b"kept") == 0
+        puts = table.put_many(dict.fromkeys(KEYS, b"refused"), return_exceptions=True)
+        assert all(isinstance(one, TRANSIENT_ERRORS) for one in puts)
+
+
+def test_one_of_two_machines_is_no_quorum_without_an_owner(monkeypatch: Patch) -> None:
+    with cluster_with(monkeypatch, 6, servers=(1, 1, 1, 2, 2, 2)) as cluster:
+        table = cluster.client().table("default")
+        table.put_many(dict.fromkeys(KEYS, b"kept"))
+        cluster.kill("cdef")
+        assert 0 < refused_reads(table, b"kept") < len(KEYS)
+
+
+def test_one_of_two_machines_is_no_quorum_for_r_3_and_w_1(monkeypatch: Patch) -> None:
+    with cluster_with(monkeypatch, 6, servers=(1, 1, 1, 2, 2, 2)) as cluster:
+        cluster.client().create_table("carts", r=3, w=1)
+        cluster.partition("abc")
+        cluster.client("d").table("carts").put_many(dict.fromkeys(KEYS, b"new"))
+        table = cluster.client().table("carts")
+        assert refused_reads(table, b"new") == len(KEYS)
+        assert all(table.set(key, b"other").partial_read for key in KEYS)
+
+
+def test_owner_and_fallback_of_one_machine_are_no_quorum_if_there_is_a_third_machine(
+    monkeypatch: Patch,
+) -> None:
+    """An older release has put the owners on two machines. The third accepts hints."""
+    fields = {"servers": THREE_PAIRS, "placed_by_node": True, "config": NodeConfig()}
+    with cluster_with(monkeypatch, 6, **fields) as cluster:
+        assert crowded_partitions(cluster.client().learn_topology())
+        cluster.partition("ab", at_once=True)
+        cluster.sleep(5)
+        cluster.client("f").table("default").put_many(dict.fromkeys(KEYS, b"new"))
+        results = cluster.client().table("default").get_many(KEYS, return_exceptions=True)
+        assert not any(isinstance(one, kvorum.Found) and one.fallback_read for one in results)
 
 
 def test_three_machines_wait_for_a_dead_one_and_survive_a_further_node(monkeypatch: Patch) -> None:

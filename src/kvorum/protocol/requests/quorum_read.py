@@ -17,7 +17,8 @@ Not every response counts toward ``r``:
   owners respond. A fallback node returns its hint for the key, and the response tells the client
   so. Hints are not repaired, because hinted handoff delivers them.
 - A substitute on the machine of another responding node adds nothing, as for a put
-  (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue.
+  (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue. The
+  exception is a region of two machines, because each of them has every write.
 
 A read that prepares a write to a sloppy table must not need more nodes than the write. If ``w`` is
 below ``r`` and the read would be refused, it lowers its quorum instead, at most down to ``w``.
@@ -302,7 +303,8 @@ class QuorumRead(ReplyHandler):
         skipped = self.queried
         if replicas.machines:
             awaited = self.queried & ~self.failed & ~self._overdue_mask
-            skipped |= replicas.redundant_beside(self.counted | self.catching_up | awaited)
+            expected = self.counted | self.catching_up | awaited
+            skipped |= replicas.redundant_beside(expected, self._needs_all)
         local_bit = replicas.my_bit & replicas.substitute_mask & ~skipped
         if local_bit:
             self.queried |= local_bit
@@ -447,7 +449,7 @@ class QuorumRead(ReplyHandler):
             return
         if self.sloppy:
             unqueried |= self.replicas.substitute_mask & ~self.queried
-        missing = self.replicas.missing_for_read(not_failed | unqueried, self.r)
+        missing = self.replicas.missing_for_read(not_failed | unqueried, self.r, self._needs_all)
         if missing > 0:
             self._on_shortage(missing)
 
@@ -536,13 +538,18 @@ class QuorumRead(ReplyHandler):
         """Return whether the responses of the nodes in a bit mask would be enough."""
         replicas = self.replicas
         return count_bits(nodes) >= self.r and (
-            not replicas.machines or replicas.missing_for_read(nodes, self.r) <= 0
+            not replicas.machines or replicas.missing_for_read(nodes, self.r, self._needs_all) <= 0
         )
 
     @property
     def has_r_responses(self) -> bool:
         """Whether there are ``r`` responses, counting those of owners that might lack writes."""
         return self.is_quorum(self.counted | self.catching_up)
+
+    @property
+    def _needs_all(self) -> bool:
+        """Whether the read is meant to find writes that only one node has acknowledged."""
+        return self.table.w == 1 and self.requested_r >= self.replicas.n
 
     @property
     def _has_complete_owner(self) -> bool:
