@@ -242,7 +242,7 @@ class AsyncReader(Generic[V]):
             except NotAllowed as error:
                 refusals.append(str(error))
                 continue
-            if found.may_miss_acknowledged and not found:
+            if found.may_miss_acknowledged and not found.known:
                 raise QuorumNotMet(
                     f"cannot tell whether consumer {consumer.key!r} has a saved position, because "
                     "its replicas are catching up; try again later"

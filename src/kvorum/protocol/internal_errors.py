@@ -36,7 +36,14 @@ which run other code.
 
 from types import TracebackType
 
-from kvorum.errors import INTERNAL_ERROR, InternalError, NotAllowed, Overloaded, Refused
+from kvorum.errors import (
+    HAD_INTERNAL_ERROR,
+    INTERNAL_ERROR,
+    InternalError,
+    NotAllowed,
+    Overloaded,
+    Refused,
+)
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request, refused
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import unknown_frame
@@ -58,7 +65,7 @@ def report_error(shared: SharedState, component: str, error: Exception) -> str:
     shared.env.counters.internal_errors += 1
     # The exception's text is left out, because it could quote data that the client may not read.
     return (
-        f"node {shared.name} had an internal error ({type(error).__name__} in {component}). This "
+        f"node {shared.name} {HAD_INTERNAL_ERROR} ({type(error).__name__} in {component}). This "
         "is a bug in kvorum; please report it with the event internal_error and the traceback "
         "from that node's log"
     )

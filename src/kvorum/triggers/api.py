@@ -3,13 +3,14 @@
 import asyncio
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Literal
 
 from kvorum.client.api.crdt_types import ElementTable, parts_of
 from kvorum.client.sync_client import Client, Table
 from kvorum.errors import BadRequest
 from kvorum.triggers.delivery import TriggerResult
-from kvorum.triggers.pacing import Pacing
+from kvorum.triggers.pacing import Pacing, Stopped
 from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Start
@@ -79,15 +80,19 @@ def run_trigger(
         )
     runtime, table_name, codec = parts_of(table)
     client: Client = runtime.client
-    source = source_for(client, table_name, name, codec, Start(anew, skip_existing))
+    pacing, start = Pacing(client, stop or threading.Event()), Start(anew, skip_existing)
     target: Target
-    if format == "lambda":
-        target = LambdaTarget(PythonFunction(function, name, TIMEOUT_SECONDS), source, predicates)
-    else:
-        target = FunctionTarget(function, source, batch)
-    pacing = Pacing(client, stop or threading.Event())
-    runner = Runner(source, target, pacing, batch_size if batch or format == "lambda" else 1)
-    runner.prepare()
+    try:
+        source = pacing.despite_outages(partial(source_for, client, table_name, name, codec, start))
+        if format == "lambda":
+            handler = PythonFunction(function, name, TIMEOUT_SECONDS)
+            target = LambdaTarget(handler, source, predicates)
+        else:
+            target = FunctionTarget(function, source, batch)
+        runner = Runner(source, target, pacing, batch_size if batch or format == "lambda" else 1)
+        runner.prepare()
+    except Stopped:
+        return TriggerResult()
     return runner.run(until_idle, retry_for_seconds)
 
 

@@ -39,7 +39,13 @@ class Runner:
         self._delivery = Delivery(source, target, self._letters, pacing)
 
     def prepare(self) -> None:
-        """Check the preconditions, and create the tables for the trigger's state."""
+        """Check the preconditions, and create the tables for the trigger's state.
+
+        This waits for the end of an outage, and raises ``Stopped`` if the trigger is stopped first.
+        """
+        self._pacing.despite_outages(self._prepare)
+
+    def _prepare(self) -> None:
         self._source.prepare()
         prepare_table(self._source.client, DEAD_LETTERS, "its dead letters")
         DeadLetters(self._source.client, self._source.table, self._source.name).register()

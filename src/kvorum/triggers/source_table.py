@@ -1,5 +1,6 @@
 """Looks up the native or DynamoDB table whose changes a trigger delivers."""
 
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -7,7 +8,7 @@ import msgspec
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of
 from kvorum.client.ops.control_requests import make_table_request
 from kvorum.client.sync_client import Client
-from kvorum.errors import UnknownTable
+from kvorum.errors import QuorumNotMet, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TABLE_NAME
@@ -45,6 +46,12 @@ def find_table(client: Client, name: str) -> SourceTable:
     except UnknownTable:
         if not name.startswith(PREFIX):
             raise
+    except QuorumNotMet:
+        # Only the voters can rule out a native table, but a DynamoDB table does not need them.
+        if name.startswith(PREFIX):
+            with suppress(UnknownTable):
+                return _dynamodb_table(client, name)
+        raise
     else:
         return SourceTable(name, settings.id, settings.resolution)
     return _dynamodb_table(client, name)

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from typing import Any
@@ -13,7 +14,7 @@ from kvorum.client.inspection_results import TableDescription, describe_tables
 from kvorum.client.ops.control_requests import make_table_request
 from kvorum.client.sync_client import Client
 from kvorum.client.users import encode_limits
-from kvorum.errors import BadRequest, Throttled, UnknownTable
+from kvorum.errors import BadRequest, QuorumNotMet, Throttled, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TABLE_NAME
@@ -48,6 +49,11 @@ def find_table(client: Client, name: str, by_storage_name: bool = False) -> Item
         )
     except UnknownTable:
         native = []
+    except QuorumNotMet:
+        # Only the voters can rule out a native table, but a DynamoDB table does not need them.
+        with suppress(UnknownTable):
+            return _describe(client, name.removeprefix(PREFIX))
+        raise
     if not native:
         return _describe(client, name.removeprefix(PREFIX))
     parts = parse_storage_name(name)

@@ -7,7 +7,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import reduce
 from importlib import import_module
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self
@@ -28,7 +28,8 @@ from kvorum.client.arguments import BYTES, JSON, TEXT, Codec, codec_of
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.triggers.api import parameters_of
-from kvorum.triggers.pacing import Pacing
+from kvorum.triggers.delivery import TriggerResult
+from kvorum.triggers.pacing import Pacing, Stopped
 from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Source, Start
@@ -164,16 +165,17 @@ def trigger(
         stop = threading.Event()
         client = stack.enter_context(connect_to(nodes))
         start = Start(anew, skip_existing or starting_position == "LATEST")
-        source = source_for(client, table, name, codec, start)
-        runner = Runner(
-            source,
-            make_target(source),
-            Pacing(client, stop),
-            target.batch_size if is_batched else 1,
-            f"process {os.getpid()} on {socket.gethostname()}",
-        )
-        runner.prepare()
-        with stopping_on_signals(stop), printing_log():
+        pacing, result = Pacing(client, stop), TriggerResult()
+        with stopping_on_signals(stop), printing_log(), suppress(Stopped):
+            source = pacing.despite_outages(lambda: source_for(client, table, name, codec, start))
+            runner = Runner(
+                source,
+                make_target(source),
+                pacing,
+                target.batch_size if is_batched else 1,
+                f"process {os.getpid()} on {socket.gethostname()}",
+            )
+            runner.prepare()
             out.line(f"trigger {name} on {table}: {source.promise}")
             out.json({"trigger": name, "table": table, "promise": source.promise})
             result = runner.run(until_idle, target.retry_for)

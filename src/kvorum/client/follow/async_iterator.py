@@ -58,8 +58,14 @@ class AsyncBatchReader(Generic[V]):
         for other in list(self.runtime.readers):
             if other.is_closed and other.consumer.key == self.consumer.key:
                 await other.close()
-        await self.worker.open()
-        self.runtime.readers[self] = None
+        worker, outer_call = self.worker, self.worker.call
+        worker.call = outer_call or CallDeadline.of_consumer(self.runtime, self._timeout)
+        try:
+            await worker.open_despite_outages(worker.call.timeout_at)
+        finally:
+            worker.call = outer_call
+        if not self.is_closed:
+            self.runtime.readers[self] = None
 
     def acknowledge(self) -> None:
         """Count the last delivered change as handled."""

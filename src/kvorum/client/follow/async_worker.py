@@ -33,9 +33,11 @@ from kvorum.errors import (
     BadRequest,
     Conflict,
     KvorumError,
+    OutcomeUnknown,
     QuorumNotMet,
     Throttled,
     UnknownTable,
+    is_caused_by_bug,
 )
 from kvorum.model.consumers import (
     NO_VALUE,
@@ -45,7 +47,7 @@ from kvorum.model.consumers import (
     receipt_record,
     state_digest,
 )
-from kvorum.wire.messages.consumers import CANDIDATES_MAX, CandidatesAnswer
+from kvorum.wire.messages.consumers import CANDIDATES_MAX, CandidatesAnswer, ConsumerAnswer
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.async_interface import AsyncRuntime
@@ -112,6 +114,10 @@ class AsyncWorker(Generic[V]):
         self._lease_us = lease_us
         self._id = b""
         self._consumer: ConsumerId | None = None
+        # A node that has missed the drop for ``anew`` would still list the dropped consumer.
+        self._needs_voters = anew
+        # Whether only one node has said that the consumer exists, and the lease is still unread.
+        self._may_be_dropped = False
         self._created = 0
         self._is_atomic = False
         self._max_clock_skew = 0
@@ -148,7 +154,7 @@ class AsyncWorker(Generic[V]):
         if self._anew:
             await self._run(requests.make_drop_request(self.table, self.name))
             self._anew = False
-        answer = await self._run(requests.make_open_request(self.table, self.name, create))
+        answer = await self._look_up(create)
         if not answer.consumers:
             raise BadRequest(f"table {self.table!r} has no consumer {self.name!r}")
         self._id = self.runtime.draw_id()
@@ -157,6 +163,17 @@ class AsyncWorker(Generic[V]):
         self._max_clock_skew = answer.max_clock_skew
         self._wall_offset = answer.wall - self.runtime.lease_now()
         self._consumer = requests.consumer_in(answer)
+
+    async def open_despite_outages(self, deadline: int | None) -> None:
+        """Like ``open``, but retry transient errors until the deadline or ``is_stopping``."""
+        while self._consumer is None and not self.is_stopping:
+            try:
+                await self.open()
+            except TRANSIENT_ERRORS as error:
+                # A drop for ``anew`` that is still on its way could hit the new consumer.
+                if (self._anew and isinstance(error, OutcomeUnknown)) or is_caused_by_bug(error):
+                    raise
+                await self._on_failure(error, deadline)
 
     async def take(self, limit: int = BATCH_KEYS, wait: int | None = None) -> list[LatestChange[V]]:
         """Return the next batch of at most ``limit`` changes, each of a different key.
@@ -167,11 +184,14 @@ class AsyncWorker(Generic[V]):
         worker has held the lease for that long. Transient errors are retried until then, and raised
         afterwards. The call takes longer while nodes are still searching for changes.
         """
-        await self.open()
         runtime = self.runtime
         deadline = None if wait is None else runtime.now() + wait
         progress_at = runtime.now()
         while not self.is_stopping:
+            if self._consumer is None:
+                await self.open_despite_outages(deadline)
+                progress_at = runtime.now()
+                continue
             try:
                 if not self.is_active and not await self._acquire():
                     if deadline is not None and runtime.now() >= deadline:
@@ -299,6 +319,22 @@ class AsyncWorker(Generic[V]):
         context = (await self._read_lease()).context
         await self._run(requests.make_lease_put(self._opened, Lease(is_restored=True), context))
 
+    async def _look_up(self, create: bool) -> ConsumerAnswer:
+        """Ask the voters for the consumer or, without them, any node that knows it."""
+        answer: ConsumerAnswer
+        self._may_be_dropped = False
+        try:
+            answer = await self._run(requests.make_open_request(self.table, self.name, create))
+        except QuorumNotMet:
+            if self._needs_voters:
+                raise
+            answer = await self._run(requests.make_list_request(self.table, with_backlog=False))
+            answer.consumers = requests.entries_named(answer, self.name)
+            if not answer.consumers:
+                raise
+            self._may_be_dropped = True
+        return answer
+
     # The lease.
 
     async def _read_lease(self) -> Found[bytes]:
@@ -309,6 +345,7 @@ class AsyncWorker(Generic[V]):
     async def _acquire(self) -> bool:
         """Take the lease with its open keys, unless another worker holds it."""
         found = await self._read_lease()
+        self._may_be_dropped = False
         lease = decode_lease(found) or Lease(skip_before=self._created * self._skip_existing)
         if lease.is_restored:
             raise BadRequest(
@@ -514,8 +551,9 @@ class AsyncWorker(Generic[V]):
                 continue
             if get.table_id != self._opened.table_id:
                 raise UnknownTable(f"the name {self.table!r} now belongs to another table")
-            # Do not report a delete only because the replicas that responded are still catching up.
-            if not found and found.may_miss_acknowledged:
+            # A tombstone or an expired value proves a removal. A missing record does not, if the
+            # replicas that responded are still catching up.
+            if not found.known and found.may_miss_acknowledged:
                 continue
             delivered, index = REDELIVER, 0
             if not is_receipt_unread:
@@ -586,7 +624,11 @@ class AsyncWorker(Generic[V]):
                 current_name = self.table
             except UnknownTable:
                 self._give_up_lease()
-                raise
+                if not self._may_be_dropped:
+                    raise
+                # The drop may be older than this worker, which must then use the successor.
+                self._consumer, self._needs_voters = None, True
+                return
             if current_name != self.table:
                 raise UnknownTable(f"table {self.table!r} has been renamed to {current_name!r}")
             error = QuorumNotMet(f"a node has not heard of the consumer {self.name!r} yet")

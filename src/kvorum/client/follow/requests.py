@@ -19,6 +19,7 @@ from kvorum.wire.messages.consumers import (
     CandidatesQuery,
     ConsumerAnswer,
     ConsumerDrop,
+    ConsumerEntry,
     ConsumerList,
     ConsumerOpen,
 )
@@ -74,6 +75,15 @@ def consumer_in(answer: ConsumerAnswer) -> ConsumerId:
     if consumer is None:
         raise MessageInvalid("a response does not name the consumer that was requested")
     return consumer
+
+
+def entries_named(answer: ConsumerAnswer, name: str) -> list[ConsumerEntry]:
+    """Return the entries of a response whose consumer has this name."""
+    return [
+        entry
+        for entry in answer.consumers
+        if (consumer := consumer_of(entry.receipts_table)) is not None and consumer.name == name
+    ]
 
 
 def checked_name(name: str) -> str:

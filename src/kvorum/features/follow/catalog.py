@@ -86,7 +86,8 @@ class Catalog:
     ) -> None:
         """Pass the result of ``current`` to ``handle``, once the voters have confirmed it.
 
-        This node may have missed the drop of a consumer, and its successor. Raises ``Refused``.
+        This node may have missed the drop of a consumer, and its successor. Without the voters, a
+        worker looks for an existing consumer in the node's list instead. Raises ``Refused``.
         """
         asked = self.current(table_id, name)
 
@@ -97,7 +98,8 @@ class Catalog:
             else:
                 self.find(client, request, table_id, name, handle)
 
-        self._tables.ask_voters(client, request, [], self._table_ids(asked), on_confirmed)
+        outcome = f"the consumer {name!r} cannot be looked up, created or dropped"
+        self._tables.ask_voters(client, request, [], self._table_ids(asked), on_confirmed, outcome)
 
     def create(
         self,

@@ -696,13 +696,15 @@ class Tables:
         names: list[str],
         ids: list[bytes],
         handle: Callable[[], None],
+        outcome: str = "",
     ) -> None:
         """Learn what a majority of the voters knows of some tables, and then handle a request.
 
-        ``handle`` may raise ``Refused``, and so may this method.
+        ``handle`` may raise ``Refused``, and so may this method. ``outcome`` says in the error
+        what is impossible without the voters.
         """
-        outcome = _cannot_tell(names[0] if names else ids[0].hex())
-        retry = partial(self.ask_voters, client, request, names, ids, handle)
+        outcome = outcome or _cannot_tell(names[0] if names else ids[0].hex())
+        retry = partial(self.ask_voters, client, request, names, ids, handle, outcome)
         if not self._has_voters(client, request, outcome, retry):
             return
         if self.voters.are_majority(()):
