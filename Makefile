@@ -61,6 +61,11 @@ sim: setup
 costs: setup
 	@$(BIN)/python -m tests.costs --write --rows '$(value ROWS)'
 
+# Rewrites the stored table of outages, or the cells that match the pattern ROWS.
+.PHONY: outages
+outages: setup
+	@$(BIN)/python -m tests.outages --write --rows '$(value ROWS)'
+
 # All features together on compiled nodes, with faults. See docs/internals/testing.md.
 soak: setup
 	@build=$$($(BIN)/python -m scripts.compiled) && \

@@ -1,0 +1,11 @@
+"""The stored table of outages: what each public call does in each ordinary outage.
+
+- ``situations.py`` lists the clusters and their faults, which are the columns of the table.
+- ``calls.py`` and ``dynamodb_calls.py`` list the calls, which are its rows, with what each needs.
+- ``rule.py`` says what a call must do in a situation. It imports nothing from kvorum.
+- ``cluster.py`` builds a simulated cluster, and ``measure.py`` makes each call in its own copy.
+- ``stored_file.py`` reads and writes ``stored.txt``.
+
+These modules must also run with the source of earlier releases, so that releases can be compared.
+See "What works in an outage" in ``docs/internals/testing.md``.
+"""

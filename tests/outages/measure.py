@@ -1,0 +1,116 @@
+"""Makes each call in its own forked copy of a cluster, so that no cell depends on another."""
+
+import gc
+import logging
+import os
+import pickle
+import re
+import traceback
+import warnings
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import groupby
+from typing import Final, NamedTuple, TypeVar
+
+import kvorum
+from tests.outages import calls, dynamodb_calls
+from tests.outages.application import Application, Call, WrongResult
+from tests.outages.cluster import NOTICE_SECONDS, DynamoDBError, OutageCluster
+from tests.outages.rule import OK, WARNED, Placement, Result, Role, Rule
+from tests.outages.situations import SITUATIONS, Shape, Situation
+
+CALLS: Final = (*calls.CALLS, *dynamodb_calls.CALLS)
+T = TypeVar("T")
+
+
+class Cell(NamedTuple):
+    name: str
+    result: Result
+    objection: str  # Empty if the rule accepts the result.
+
+
+def cell_name(situation: Situation, call: Call) -> str:
+    return f"{situation.name}: {call.name}"
+
+
+def calls_of(shape: Shape) -> list[Call]:
+    """A secure cluster differs only in what a node must know before it serves a client."""
+    if shape.has_users:
+        return [call for call in CALLS if Role.METADATA in call.needs]
+    return [call for call in CALLS if not call.needs_users]
+
+
+def prepare(cluster: OutageCluster) -> tuple[Application, Placement]:
+    app = Application(cluster)
+    dynamodb_calls.prepare(app)
+    cluster.sleep(NOTICE_SECONDS)
+    return app, cluster.placement(app.client)
+
+
+def measure(pattern: str) -> Iterator[Cell]:
+    """Yield the cells whose names match a regular expression."""
+    selected = {
+        one: [call for call in calls_of(one.shape) if re.search(pattern, cell_name(one, call))]
+        for one in SITUATIONS
+    }
+    for shape, situations in groupby(filter(selected.get, selected), lambda one: one.shape):
+        with OutageCluster(shape) as cluster:
+            app, placement = prepare(cluster)
+            app.client.close()
+            for situation in situations:
+                rule, chosen = Rule(situation, placement), selected[situation]
+                results = _in_copy(partial(_run_situation, app, situation, chosen))
+                for call, result in zip(chosen, results, strict=True):
+                    objection = rule.objection(call.needs, call.waits, result)
+                    yield Cell(cell_name(situation, call), result, objection)
+
+
+def _run_situation(app: Application, situation: Situation, chosen: list[Call]) -> list[Result]:
+    gc.disable()  # A collection would make each copy duplicate the whole heap.
+    logging.disable()
+    app.cluster.beside = situation.beside
+    if situation.old_client:
+        app.connect()
+        app.use_all_tables()
+        dynamodb_calls.use_all_tables(app)
+    app.cluster.inject(situation)
+    return [_in_copy(partial(_run_call, app, situation, call)) for call in chosen]
+
+
+def _run_call(app: Application, situation: Situation, call: Call) -> Result:
+    cluster = app.cluster
+    began, outcome, text = cluster.now, OK, ""
+    with warnings.catch_warnings(record=True, action="always", category=UserWarning) as warned:
+        try:
+            if not situation.old_client:
+                app.connect()
+            call.run(app)
+        except DynamoDBError as error:
+            outcome, text = error.args
+        except (kvorum.KvorumError, WrongResult) as error:
+            outcome, text = type(error).__name__, str(error)
+    if warned and outcome in (OK, WrongResult.__name__):
+        outcome, text = WARNED, str(warned[0].message)
+    assert not cluster.failures, (cell_name(situation, call), cluster.failures)
+    return Result(outcome, (cluster.now - began) / 1e6, cluster.with_node_names(text))
+
+
+def _in_copy(job: Callable[[], T]) -> T:
+    """Run a job in a forked process, and return its result."""
+    reader, writer = os.pipe()
+    if not (child := os.fork()):
+        try:
+            with open(writer, "wb") as pipe:
+                try:
+                    pickle.dump((job(), ""), pipe)
+                except Exception:
+                    pickle.dump((None, traceback.format_exc()), pipe)
+        finally:
+            os._exit(0)
+    os.close(writer)
+    with open(reader, "rb") as pipe:
+        data = pipe.read()
+    os.waitpid(child, 0)
+    result, failure = pickle.loads(data)
+    assert not failure, failure
+    return result

@@ -1,0 +1,200 @@
+"""What a call must do in a situation. This module imports nothing from kvorum.
+
+A call succeeds if the nodes that it needs are reachable. Otherwise it fails with an error that
+names the true cause. It may take the whole timeout only if waiting can help.
+
+The rule knows the injected faults, and the roles that the nodes had before them. It never looks at
+the state of a node.
+"""
+
+import re
+from collections.abc import Iterable
+from enum import Enum, IntEnum, auto
+from typing import Final, NamedTuple
+
+from tests.outages.situations import TIMEOUT_SECONDS, Situation
+
+OK: Final = "ok"
+WARNED: Final = "IncompleteReadWarning"
+STALE: Final = "WrongResult"
+UNKNOWN: Final = "OutcomeUnknown"
+TOO_FEW_NODES: Final = ("QuorumNotMet", "InternalServerError", "ServiceUnavailable")
+# The phrases with which errors blame nodes.
+_NODES: Final = r"\b([a-f](?:(?:, | and )[a-f])*)\b"
+BLAME: Final = (
+    rf"no answer from {_NODES}",
+    rf"{_NODES}: no answer",
+    rf"(?:do not respond|are unreachable): {_NODES}",
+    rf"node {_NODES}: disconnected",
+)
+
+
+class Partition(NamedTuple):
+    owners: str  # In all regions.
+    fallbacks: str
+
+
+class Placement(NamedTuple):
+    partitions: tuple[Partition, ...]
+    key: Partition  # The partition of the keys that the calls use.
+    catalog: Partition  # The partition of the descriptions of DynamoDB tables.
+    voters: str
+
+
+class Quorum(NamedTuple):
+    """A number of replicas in the client's region, of the key or of every partition."""
+
+    size: int
+    sloppy: bool = True
+    writes: bool = False
+    # Whether a write goes to another node if its first node does not respond.
+    moves: bool = False
+    everywhere: bool = False
+
+
+class Role(Enum):
+    ANY_NODE = auto()
+    METADATA = auto()  # A node that knows the tables and users.
+    VOTERS = auto()  # A majority of them.
+    LEADER = auto()  # A majority of the key's owners in the primary region.
+    CATALOG = auto()  # The same for the descriptions of DynamoDB tables.
+    SOME_LEADER = auto()  # The same for a partition that the caller cannot choose.
+    ALL_LEADERS = auto()
+    LOG = auto()  # An owner of the key that knows which of its log entries are committed.
+    DESCRIPTION = auto()  # A node that has seen the description of a DynamoDB table.
+    CONTROLLER = auto()  # A majority of the voters, which must not have forgotten their votes.
+
+
+Need = Quorum | Role
+
+
+class Available(IntEnum):
+    NO = 0
+    MAYBE = 1  # The manual allows both. The stored table still notices a change.
+    YES = 2
+
+
+class Result(NamedTuple):
+    outcome: str  # ``OK``, or the name of an error or a warning.
+    seconds: float
+    text: str = ""
+
+
+def _available(surely: object, possibly: object = False) -> Available:
+    return Available.YES if surely else Available.MAYBE if possibly else Available.NO
+
+
+class Rule:
+    def __init__(self, situation: Situation, placement: Placement) -> None:
+        self._situation = situation
+        self._placement = placement
+        nodes, secondary = set(situation.shape.nodes), set(situation.shape.secondary_region)
+        cut_off = set(situation.cut_off)
+        side = cut_off if situation.beside in cut_off else nodes - cut_off
+        self._reachable = side - set(situation.dead + situation.frozen)
+        self._with_data = self._reachable - set(situation.new_disk)
+        self._primary = nodes - secondary
+        self._region = secondary if situation.beside in secondary else self._primary
+
+    # Whether the nodes that a call needs are reachable.
+
+    def availability(self, needs: Iterable[Need]) -> Available:
+        return min(map(self._meets, needs))
+
+    def _meets(self, need: Need) -> Available:
+        placement = self._placement
+        if need is Role.ANY_NODE:
+            return _available(self._reachable)
+        if not self._with_data:
+            return Available.NO
+        match need:
+            case Quorum():
+                partitions = placement.partitions if need.everywhere else [placement.key]
+                return _available(all(self._has_quorum(need, one) for one in partitions))
+            case Role.METADATA:
+                return Available.YES
+            case Role.VOTERS:
+                voters = set(placement.voters)
+                return _available(2 * len(voters & self._reachable) > len(voters))
+            case Role.CONTROLLER:
+                return _available(self._has_leader(Partition(placement.voters, "")))
+            case Role.LOG:
+                has_leaders = all(map(self._has_leader, placement.partitions))
+                return _available(has_leaders, not self.misses_earlier_writes)
+            case Role.DESCRIPTION:
+                has_owner = not self._with_data.isdisjoint(placement.catalog.owners)
+                return _available(has_owner or self._situation.old_client, possibly=True)
+            case Role.LEADER:
+                return _available(self._has_leader(placement.key))
+            case Role.CATALOG:
+                return _available(self._has_leader(placement.catalog))
+            case Role.SOME_LEADER | Role.ALL_LEADERS:
+                led = list(map(self._has_leader, placement.partitions))
+                return _available(all(led), need is Role.SOME_LEADER and any(led))
+
+    def _has_quorum(self, quorum: Quorum, partition: Partition) -> bool:
+        owners = set(partition.owners) & self._region
+        size = min(quorum.size, len(owners))
+        present = owners & self._reachable
+        if len(present) >= size and not quorum.writes:
+            return True
+        if quorum.sloppy:
+            present |= set(partition.fallbacks) & self._reachable
+        machines = min(size, self._machines(owners))
+        if self._machines(owners) == 2 and not quorum.writes:
+            machines = 1  # A default write needs both machines, so each has all such writes.
+        return len(present) >= size and self._machines(present) >= machines
+
+    def _machines(self, nodes: set[str]) -> int:
+        return sum(not nodes.isdisjoint(machine) for machine in self._situation.shape.machines)
+
+    def _has_leader(self, partition: Partition) -> bool:
+        """A node that has lost its disk has forgotten its votes, and needs all other owners."""
+        owners = set(partition.owners) & self._primary
+        return owners <= self._reachable or 2 * len(owners & self._with_data) > len(owners)
+
+    @property
+    def misses_earlier_writes(self) -> bool:
+        return self._with_data.isdisjoint(self._placement.key.owners)
+
+    # Whether a result is right.
+
+    def objection(self, needs: tuple[Need, ...], waits: bool, result: Result) -> str:
+        """Return what is wrong with the result of a call, or "" if it is right."""
+        situation, available = self._situation, self.availability(needs)
+        if situation.short:
+            available = Available.YES if waits else max(available, Available.MAYBE)
+        if result.outcome == STALE:
+            is_allowed = available and self.misses_earlier_writes
+            return "" if is_allowed else "returns a wrong result"
+        if result.outcome in (OK, WARNED):
+            return "" if available else "succeeds without the nodes that it needs"
+        if result.outcome == UNKNOWN and self._waits_for_silent_node(needs):
+            return ""
+        if available is Available.YES:
+            return "fails although the nodes that it needs are reachable"
+        if result.outcome not in self._true_causes(needs):
+            return "fails with an error that does not name the cause"
+        blamed = " ".join(name for phrase in BLAME for name in re.findall(phrase, result.text))
+        if self._reachable.intersection(re.findall(r"\w+", blamed)):
+            return "blames a healthy node"
+        # A node that has only just become silent, or that the client alone misses, may yet respond.
+        may_wait = waits or situation.sudden or not self._reachable
+        if result.seconds >= 0.9 * TIMEOUT_SECONDS and not may_wait:
+            return "retries until the timeout, although that cannot help"
+        return ""
+
+    def _waits_for_silent_node(self, needs: tuple[Need, ...]) -> bool:
+        """Return whether a write that must not move went to a node that had just become silent."""
+        situation = self._situation
+        is_silent = self._placement.key.owners[0] not in self._reachable | set(situation.dead)
+        stays = any(isinstance(one, Quorum) and one.writes and not one.moves for one in needs)
+        return situation.sudden and is_silent and stays
+
+    def _true_causes(self, needs: tuple[Need, ...]) -> tuple[str, ...]:
+        causes = TOO_FEW_NODES if self._reachable else ("NoNodeReachable",)
+        if not self._with_data:
+            causes += ("Overloaded",)  # A node says this while it waits for the tables or users.
+        # A change of the membership can still take effect when the voters return.
+        may_be_unknown = self._situation.sudden or Role.CONTROLLER in needs
+        return (*causes, UNKNOWN) if may_be_unknown else causes
