@@ -1,7 +1,8 @@
 """The times that the checkers allow a cluster after its faults are healed.
 
 They suffice for the default durations. Where a scaled duration can use one up, the checker passes
-it through ``Plan.stretched``.
+it through ``Plan.stretched``. Work whose amount depends on the plan has no such time, and must only
+keep advancing (``progress.py``).
 """
 
 from typing import Final
@@ -14,8 +15,5 @@ SETTLE_US: Final = 2 * SECOND
 # rounds. A node without a direct connection to a paused member keeps forwarding requests to that
 # member until gossip reports the member dead, which takes up to four seconds.
 FAILURE_DETECTION_US: Final = 5 * SECOND
-# Without any client reads, replicas must converge, hints must be delivered, tombstones must be
-# removed, and all nodes must agree on the members and regions within this time.
-CONVERGENCE_TIMEOUT_US: Final = 30 * SECOND
-# Every request must complete, and every consumer must catch up, within this time.
+# A single request, or the restart of a node, must complete within this time.
 COMPLETION_TIMEOUT_US: Final = 60 * SECOND

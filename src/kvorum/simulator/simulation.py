@@ -38,6 +38,7 @@ from kvorum.simulator.checks.wiped_region import WipedRegionChecker
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan
+from kvorum.simulator.progress import Progress
 from kvorum.simulator.runtime.ledger import Ledger
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.runtime.network import Network
@@ -443,6 +444,9 @@ class World:
                 self.schedule.after(random.randrange(MANUAL_START_SPREAD_US), machine.start)
             else:
                 machine.start()
+
+    def new_progress(self, pause_us: int = 0) -> Progress:
+        return Progress(self.schedule, self.plan, pause_us)
 
     # Failures and statistics.
 

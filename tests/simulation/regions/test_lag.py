@@ -38,7 +38,7 @@ Scenario = Callable[[Stage], None]
 
 @pytest.fixture(autouse=True)
 def quick_recovery(monkeypatch: Patch) -> None:
-    monkeypatch.setattr("kvorum.simulator.checks.lag.COMPLETION_TIMEOUT_US", 25 * SECOND)
+    monkeypatch.setattr("kvorum.simulator.progress.STALL_US", 25 * SECOND)
 
 
 def begin(stage: Stage, cluster: str) -> None:

@@ -14,7 +14,9 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
 from kvorum.protocol.health.verdict import Reason
+from kvorum.simulator.checks.convergence import pending_moves
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.damage_repair import RESTART_US
 from kvorum.storage.damage_report import RepairStage
 from kvorum.testing import Cluster
@@ -31,7 +33,6 @@ TABLES = {
 FIRST_KEYS = 16
 REACTION_SECONDS = 14  # The slowest reaction is the replacement of files that cannot be opened.
 STALL_SECONDS = 30  # Longer than every timeout of the repair.
-HEALING_SECONDS = 60
 
 
 class Run:
@@ -196,12 +197,13 @@ class Run:
     def _check_healing(self):
         self.faults.heal()
         self.cluster.sleep(3)
-        for _ in range(HEALING_SECONDS):
-            if not self._unhealed():
-                break
+
+        def wait():
             self._make_room()
             self.cluster.sleep(1)
-        for text in self._unhealed():
+
+        progress = self.world.new_progress(REACTION_SECONDS * SECOND)
+        for text in progress.resolve(self._unhealed, wait):
             self.fail(f"unhealed: {text}")
         self.world.exemptions.use(Exemption.AWAITED_REVIEW.when(self._needs_review))
         self._connect()
@@ -226,13 +228,18 @@ class Run:
                     self.fail(f"early deletion: {machine.name} received {key.hex()} only later")
 
     def _unhealed(self):
-        problems = ["partitions are moving"] if self._is_moving else []
+        problems = (
+            ["partitions are moving", *pending_moves(self.world.ring)] if self._is_moving else []
+        )
         for machine in self.world.machines.values():
             node = machine.process and machine.process.node
             if not node:
                 problems.append(f"{machine.name} is down")
             elif node.catch_up.count or node.hints.count:
-                problems.append(f"{machine.name} is catching up")
+                problems.append(
+                    f"{machine.name} is catching up: {node.catch_up.count} partitions, "
+                    f"{node.hints.count} hints"
+                )
             elif machine.repair.report.stage is not RepairStage.DONE and not self._needs_review:
                 problems.append(f"{machine.name} has not refilled itself")
             elif text := machine.unfinished_conversion():

@@ -6,6 +6,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
+from kvorum.backup.continuous.base_schedule import LONGEST_PAUSE_IN_GAP_US
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.continuous.timeline import Timeline
@@ -27,7 +28,6 @@ CONFIG = NodeConfig(request_timeout_ms=1_000, reconnect_last_ms=500)
 CLIENT_TIMEOUT_US = 4 * SECOND
 RUN_TIMEOUT_US = 900 * SECOND
 SETTLE_US = 4 * SECOND  # Nodes notice a fault, or the end of one, within this time.
-RECOVERY_SECONDS = 60
 INTERVALS = Intervals(save_us=SECOND)
 POLLS = 4  # Enough for a restore point, the one that follows it, and saving both.
 
@@ -154,18 +154,25 @@ class Run:
 
     def _recover(self, service):
         """Wait until the nodes have all data again, and the service has a new restorable time."""
-        for _ in range(RECOVERY_SECONDS):
-            self._back_up_for(service, SECOND)
-            nodes = [machine.process and machine.process.node for machine in self._all_nodes()]
-            if all(node and not (node.catch_up.count or node.hints.count) for node in nodes):
-                break
+        self._back_up_for(service, SECOND)
+        self.world.new_progress().resolve(
+            self._backlogs, lambda: self._back_up_for(service, SECOND)
+        )
         recovered_at = self._now()
         self._back_up_for(service, SETTLE_US)
         # After a base that failed during the outage, the service pauses before it tries again.
-        for _ in range(RECOVERY_SECONDS):
+        for _ in range(LONGEST_PAUSE_IN_GAP_US // SECOND):
             if service.reported is not None and service.reported >= recovered_at:
                 break
             self._back_up_for(service, SECOND)
+
+    def _backlogs(self):
+        for machine in self._all_nodes():
+            node = machine.process and machine.process.node
+            if not node:
+                yield f"{machine.name} is down"
+            elif node.catch_up.count or node.hints.count:
+                yield f"{machine.name}: {node.catch_up.count} partitions, {node.hints.count} hints"
 
     def _all_nodes(self):
         return self.world.machines.values()

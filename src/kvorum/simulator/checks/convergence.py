@@ -5,6 +5,7 @@ The check inspects the stores directly, because a client read would trigger read
 
 from typing import TYPE_CHECKING
 
+from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.stored_record import record_of
@@ -29,8 +30,9 @@ def differences(world: "World", history: History) -> list[str]:
         if len(set(records.values())) > 1:
             name = history.keys[key].versions[0].write.name
             problems.append(f"{name} differs between {' and '.join(_grouped(records))}")
-    if not all(ring.is_stable for ring in (world.ring, *world.remote_rings)):
-        problems.append("partitions are still being moved")
+    for ring in (world.ring, *world.remote_rings):
+        if not ring.is_stable:
+            problems += ["partitions are still being moved", *pending_moves(ring)]
     if not all(request.done for request in world.membership_requests):
         problems.append("a membership change is still pending")
     epoch = world.ring.epoch
@@ -46,6 +48,15 @@ def differences(world: "World", history: History) -> list[str]:
         else:
             problems += _pending_repairs(world, machine, process)
     return problems
+
+
+def pending_moves(ring: Ring) -> list[str]:
+    """Describe each partition that is moving. The text changes with each phase of the move."""
+    return [
+        f"partition {number} of {entry.owners} is also on {entry.others + entry.keepers}"
+        for number, entry in enumerate(ring.entries)
+        if entry.others or entry.keepers
+    ]
 
 
 def record_at(machine: "Machine", key: bytes) -> bytes:

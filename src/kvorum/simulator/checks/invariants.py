@@ -41,8 +41,8 @@ Each failure message begins with the name of its checker:
   although enough nodes were reachable (``liveness.py``).
 - ``endless``: a request never completed.
 - ``exception``: the code raised an unexpected exception, for example from a failed assertion.
-- ``unbelieved``: half a minute after all faults were healed, a node still considers a running
-  member suspect or dead (``member_status.py``).
+- ``unbelieved``: after all faults were healed, a node keeps considering a running member
+  suspect or dead (``member_status.py``).
 - ``unavailable``: a request failed in a healthy cluster, or a put failed although a quorum was
   available (``writability.py``).
 

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.model.cluster.regions import region_name, working_region
 from kvorum.model.records.record import order_of
 from kvorum.model.records.stored_record import record_of
-from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
-from kvorum.simulator.checks.key_history import OK, Write
+from kvorum.simulator.checks.key_history import FOREVER, OK, Write
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
@@ -182,11 +181,18 @@ class LagChecker:
         ``load`` is called at regular intervals to generate traffic.
         """
         schedule = self._world.schedule
-        deadline, normal_since = schedule.now + COMPLETION_TIMEOUT_US, schedule.now
+        progress, normal_since, last_seconds = self._world.new_progress(), schedule.now, 0
         while (abnormal := self._abnormal()) or (
             load and schedule.now < normal_since + NORMAL_FOR_US
         ):
-            if abnormal and schedule.now > deadline:
+            seconds = (
+                max((FOREVER if lag is None else lag for *_, lag in self._lags()), default=0)
+                // SECOND
+            )
+            if seconds < last_seconds:
+                progress.reach(seconds)
+            last_seconds = seconds
+            if abnormal and progress.is_stalled:
                 self._world.fail(f"lag stays: {abnormal}, although everything is healed")
                 return
             if abnormal:

@@ -10,7 +10,6 @@ continues as a separate cluster, and no write may cross between the two clusters
 from typing import TYPE_CHECKING
 
 from kvorum.model.cluster.topology import Topology
-from kvorum.simulator.allowances import CONVERGENCE_TIMEOUT_US
 from kvorum.simulator.checks.key_history import AcknowledgedCopy, WrittenVersion
 
 if TYPE_CHECKING:
@@ -97,7 +96,7 @@ class LostRegionChecker:
         if not self.machines:
             return
         world = self._world
-        world.schedule.run_until(world.schedule.now + CONVERGENCE_TIMEOUT_US, self._is_settled)
+        world.new_progress().resolve(self._unsettled)
         for machine in self.machines.values():
             process = machine.process
             if process is None:
@@ -141,8 +140,8 @@ class LostRegionChecker:
             )
         return "" if is_fenced else "serves clients, although its region was declared lost"
 
-    def _is_settled(self) -> bool:
+    def _unsettled(self) -> list[str]:
         running = [
             machine.process for machine in self.machines.values() if machine.process is not None
         ]
-        return not any(self._fencing_error(process) for process in running)
+        return [process.machine.name for process in running if self._fencing_error(process)]

@@ -12,6 +12,7 @@ from kvorum.client.runtime.interface import Runtime
 from kvorum.client.runtime.turns import Signal
 from kvorum.client.sync_client import Client
 from kvorum.overrides import override
+from kvorum.simulator.progress import Progress
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 
 
@@ -20,20 +21,27 @@ class ClientKilled(Exception):
 
 
 class BlockingClient(Client):
-    """One simulated process with a blocking client, which is killed at the time ``killed_at``."""
+    """One simulated process with a blocking client, which is killed at the time ``killed_at``.
 
-    def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int) -> None:
+    If ``killed_at`` is the progress of its work, the process is killed when that work stalls.
+    """
+
+    def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int | Progress) -> None:
         # The constructor of ``Client`` is skipped, because it opens real connections.
         self.runtime = KillableRuntime(io, timeout, killed_at)
         self.runtime.client = self
 
 
 class KillableRuntime(Runtime):
-    def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int) -> None:
+    def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int | Progress) -> None:
         super().__init__(timeout)
         self._io = io
         self._schedule = io.world.schedule
-        self._killed_at = killed_at
+        self._end = killed_at
+
+    @property
+    def _killed_at(self) -> int:
+        return self._end if isinstance(self._end, int) else self._end.stalls_at()
 
     @override
     def close(self) -> None:

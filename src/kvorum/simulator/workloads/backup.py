@@ -16,6 +16,7 @@ from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import Backup, BackupRepository
 from kvorum.backup.retention import remove_older
 from kvorum.backup.state import BackupState
+from kvorum.backup.survey import DRAIN_TIMEOUT_SECONDS
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed
 from kvorum.model.key_hashing import table_id_of
 from kvorum.simulator.checks.backups import FinishedBackup, check_complete_backup
@@ -28,7 +29,6 @@ from kvorum.simulator.workloads.restore import check_restore
 START: Final = datetime(2026, 1, 1, tzinfo=UTC)
 KILLED_SHARE: Final = 0.1  # Share of the backups that are killed in their first second.
 OVERTIME_US: Final = 8 * SECOND  # A backup is killed this long after the plan's duration.
-FINAL_TIMEOUT_US: Final = 120 * SECOND
 
 
 class BackupWorkload:
@@ -55,7 +55,7 @@ class BackupWorkload:
     def check_final_state(self) -> None:
         """Check that the healed cluster can be backed up, and restore one complete backup."""
         world = self._world
-        outcome = self.back_up(world.schedule.now + FINAL_TIMEOUT_US, is_healed=True)
+        outcome = self.back_up(is_healed=True)
         if outcome != "complete":
             world.fail_unless(
                 world.data_loss.of_backup(),
@@ -73,9 +73,12 @@ class BackupWorkload:
             check_restore(world, lambda: BackupState(Backup(path)), backup)
 
     def back_up(
-        self, killed_at: int, allow_incomplete: bool = False, is_healed: bool = False
+        self, killed_at: int | None = None, allow_incomplete: bool = False, is_healed: bool = False
     ) -> str:
-        """Make one backup from any region, check it, and describe the outcome."""
+        """Make one backup from any region, check it, and describe the outcome.
+
+        Without ``killed_at``, the backup runs for as long as it advances.
+        """
         world = self._world
         began_at = world.schedule.now
         io = world.add_client(True, region=self._random.choice(world.ring.topology.regions))
@@ -83,11 +86,14 @@ class BackupWorkload:
             # Connecting to another region can take most of the shortest timeout of a plan.
             world.schedule.run_until(world.schedule.now + SECOND)
         world.schedule.note(f"{io.name} begins a backup")
+        progress = world.new_progress(int(DRAIN_TIMEOUT_SECONDS) * SECOND)
         try:
-            with BlockingClient(io, world.plan.client_timeout, killed_at) as client:
+            with BlockingClient(io, world.plan.client_timeout, killed_at or progress) as client:
                 client.learn_topology()
                 folder = Path(self._folder.name)
-                path, manifest = make_backup(client, folder, "", allow_incomplete, now=self._now)
+                path, manifest = make_backup(
+                    client, folder, "", allow_incomplete, progress.reach, now=self._now
+                )
         except (ClientKilled, CommandFailed, *TRANSIENT_ERRORS) as error:
             world.exemptions.use(Exemption.FAILED_REQUEST.when(not isinstance(error, ClientKilled)))
             world.count("backups unfinished")

@@ -9,7 +9,6 @@ from kvorum.client.changes import make_changes_request
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.records.stored_record import record_of
-from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.messages.changes import ChangesAnswer
 
@@ -32,6 +31,7 @@ class FeedConsumer:
         self._empty_responses = 0  # The number of consecutive responses without changes.
         # The error that ended the feed because no owner has the next log entries any more.
         self._fatal_error: KvorumError | None = None
+        self._progress = world.new_progress()
         self._ask([0] * world.ring.partitions)
 
     def _ask(self, position: list[int]) -> None:
@@ -49,6 +49,7 @@ class FeedConsumer:
         answer = read.outcome()
         for _, index, _, _, key, stored in answer.changes:
             self._received.setdefault(key, []).append((index, record_of(stored)))
+            self._progress.reach(key, index)
         self._empty_responses = 0 if answer.changes else self._empty_responses + 1
         self._ask(answer.position)
 
@@ -66,14 +67,8 @@ class FeedConsumer:
         world = self._world
         self._client = client
         self._empty_responses = 0
-        # With small pages from another region, the feed is slow without being stuck.
-        count_before = -1
-        while count_before < (count := sum(len(dict(rows)) for rows in self._received.values())):
-            count_before = count
-            limit = world.schedule.now + COMPLETION_TIMEOUT_US
-            world.schedule.run_until(
-                limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
-            )
+        self._progress = world.new_progress()
+        self._progress.run_until(lambda: self._empty_responses > 1 or self._fatal_error is not None)
         if self._fatal_error is not None:
             world.fail_unless(world.data_loss.of_feed(), self._table, f"feed: {self._fatal_error}")
             return

@@ -14,6 +14,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from kvorum.backup.continuous.follower import BACKLOG_TIMEOUT_US
+from kvorum.backup.continuous.log_file import Batch
 from kvorum.backup.continuous.periods import microseconds_of, time_of
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, RestorePoint, Timeline
@@ -26,6 +28,7 @@ from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
+from kvorum.overrides import override
 from kvorum.simulator.allowances import SETTLE_US
 from kvorum.simulator.checks.backups import FinishedBackup
 from kvorum.simulator.checks.convergence import record_at
@@ -34,12 +37,12 @@ from kvorum.simulator.checks.restore_points import ITEM_TABLES, TABLES, Key, Res
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
+from kvorum.simulator.progress import Progress
 from kvorum.simulator.runtime.blocking_client import BlockingClient, ClientKilled
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.numbered_writes import NumberedWrites
 from kvorum.simulator.workloads.restore import check_restore
-from kvorum.thresholds import WAL_PAGE_BYTES
 
 INTERVALS: Final = Intervals(
     poll_us=SECOND // 3, save_us=SECOND, base_us=7 * SECOND, recent_files=1
@@ -51,10 +54,23 @@ IMPATIENT_SHARE: Final = 0.7  # Share of the services whose bases do not wait fo
 RESTORED_SHARE: Final = 0.25  # Share of the runs that also write one point into a second cluster.
 DISASTER_SHARE: Final = 0.3
 FIRST_DISASTER_KEY: Final = 1_000  # The writes before a disaster use keys of their own.
-RECOVERY_TIMEOUT_US: Final = 90 * SECOND
-# The service fetches one page of a log per round trip. With the lowered page size, that is only
-# about 10 KB a second from another region, so the backlog of the faults takes longer to fetch.
-SMALL_PAGES_RECOVERY_TIMEOUT_US: Final = 300 * SECOND
+
+
+class _WatchedService(ContinuousBackup):
+    """A service that reports how far it has fetched the nodes' records, and copied its base."""
+
+    progress: Progress
+
+    @override
+    def _add_batch(self, batch: Batch) -> None:
+        for member, cursor in self._follower.cursors.items():
+            self.progress.reach("log", member, cursor.position)
+        super()._add_batch(batch)
+
+    @override
+    def _poll_during_base(self, percent: int, records: int) -> None:
+        self.progress.reach("base", percent, records)
+        super()._poll_during_base(percent, records)
 
 
 class ContinuousBackupWorkload:
@@ -69,7 +85,7 @@ class ContinuousBackupWorkload:
         self.writes = NumberedWrites(world, self.checker)
 
     def make_first_base(self) -> None:
-        self.serve(self._world.schedule.now + RECOVERY_TIMEOUT_US, lambda: self.reported_at > 0)
+        self.serve(None, lambda: self.reported_at > 0)
 
     def run(self) -> None:
         """Run the service until the end of the plan. Each start kills the previous process."""
@@ -82,26 +98,31 @@ class ContinuousBackupWorkload:
 
     def serve(
         self,
-        killed_at: int,
+        killed_at: int | None,
         is_enough: Callable[[], bool] = lambda: False,
         intervals: Intervals = INTERVALS,
     ) -> None:
-        """Run the service in any region, kill it, and check the time that it has reported."""
+        """Run the service in any region, kill it, and check the time that it has reported.
+
+        If ``killed_at`` is None, the service runs for as long as it advances.
+        """
         world = self._world
-        while world.schedule.now < killed_at and not is_enough():
+        progress = world.new_progress(BACKLOG_TIMEOUT_US)
+        while world.schedule.now < (end := killed_at or progress.stalls_at()) and not is_enough():
             io = world.add_client(True, region=self._random.choice(world.ring.topology.regions))
             world.schedule.note(f"{io.name} starts the backup service")
             started_at = world.schedule.now
             try:
-                with BlockingClient(io, world.plan.client_timeout, killed_at) as client:
+                with BlockingClient(io, world.plan.client_timeout, killed_at or progress) as client:
                     client.learn_topology()
-                    service = ContinuousBackup(
+                    service = _WatchedService(
                         client,
                         self.location,
                         now=self.now,
                         intervals=intervals,
                         allow_incomplete=self._random.random() < IMPATIENT_SHARE,
                     )
+                    service.progress = progress
                     with closing(service):
                         while not is_enough():
                             service.step()
@@ -110,7 +131,7 @@ class ContinuousBackupWorkload:
             except TRANSIENT_ERRORS as error:
                 world.exemptions.use(Exemption.FAILED_REQUEST)
                 world.schedule.note(f"{io.name}: the backup service has failed: {error!r}")
-                world.schedule.run_until(min(world.schedule.now + SECOND // 2, killed_at))
+                world.schedule.run_until(min(world.schedule.now + SECOND // 2, end))
             if (topology := io.session.routes.topology) is not None and topology.removals:
                 lost = {one.region for one in world.all_machines.values()} - set(topology.regions)
                 self.checker.services.append((range(started_at, world.schedule.now + 1), lost))
@@ -146,10 +167,8 @@ class ContinuousBackupWorkload:
         recover(world)
         idle_at = schedule.now
         before = self._live_records()
-        is_slow = world.plan.regions and WAL_PAGE_BYTES.name in world.plan.thresholds
-        timeout_us = SMALL_PAGES_RECOVERY_TIMEOUT_US if is_slow else RECOVERY_TIMEOUT_US
         intervals = DISTANT_INTERVALS if world.plan.regions else INTERVALS
-        self.serve(idle_at + timeout_us, lambda: self.reported_at > idle_at, intervals)
+        self.serve(None, lambda: self.reported_at > idle_at, intervals)
         if self.reported_at > idle_at:
             unchanged = dict(sorted(before.items() & self._live_records().items()))
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)

@@ -45,6 +45,7 @@ class Sdk(CoroutineClient):
         self._world = world
         self._random = world.schedule.random_for("sdk")
         self.members: list[int] = []  # If not empty, only these members are called.
+        self.progress = world.new_progress(self._attempt_timeout)
 
     async def call(self, operation: str, **request: Any) -> Any:
         """Return the response to a call. Raises ``CallFailed``."""
@@ -60,6 +61,7 @@ class Sdk(CoroutineClient):
                     request["RequestItems"]
                 ):
                     world.fail(f"batch: {operation} has succeeded without processing anything")
+                self.progress.reach(operation, body)
                 return document
             is_uncertain |= error in UNCERTAIN
             if error not in RETRIED:
@@ -157,8 +159,7 @@ def run_script(
     """Run the simulation until a patient application has finished on a healthy cluster."""
     sdk = Sdk(world, io, SCRIPT_TIMEOUT_US // 10)
     sdk.start(script(sdk))
-    world.schedule.run_until(world.schedule.now + SCRIPT_TIMEOUT_US, lambda: not sdk.is_running)
-    if sdk.is_running:
+    if not sdk.progress.run_until(lambda: not sdk.is_running):
         sdk.kill()
         world.fail(f"unavailable: {script.__name__} does not finish on a healthy cluster")
 

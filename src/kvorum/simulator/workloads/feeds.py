@@ -56,6 +56,7 @@ class FeedReader:
         self._checker = checker
         self._last_error = "it keeps receiving changes"
         self._process: CoroutineClient | None = None
+        self._progress = world.new_progress()
         self.pause_us = 0
         self._subscribe(table, from_oldest)
 
@@ -119,15 +120,15 @@ class FeedReader:
             self._first_position = self._consumer.batch.position()
         while (change := await reader.next_change()) is not None:
             self._checker.on_change(self.subscription, change)
+            self._progress.reach(change.key, change.index)
             if self.pause_us and timeout is None:
                 await process.sleep(self.pause_us)
 
     def drain(self, client: SimulatedClient) -> bool:
         """Read to the end of the feed, and return whether that has succeeded."""
-        schedule = self._world.schedule
+        self._progress = self._world.new_progress()
         self.start(client, until_idle=True)
-        schedule.run_until(schedule.now + COMPLETION_TIMEOUT_US, lambda: not self.is_running)
-        is_idle = not self.is_running
+        is_idle = self._progress.run_until(lambda: not self.is_running)
         self.stop()
         if not is_idle:
             table = self.subscription.table

@@ -25,6 +25,7 @@ from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.lost_deliveries import Delivery, LostDeliveryChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.progress import Progress
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.workloads.key_value import SimulatedClient, key_name
 
@@ -138,23 +139,23 @@ class SimulatedConsumer:
 
     # The final check.
 
-    def drain(self, client: SimulatedClient, timeout: int = COMPLETION_TIMEOUT_US) -> bool:
+    def drain(self, client: SimulatedClient) -> bool:
         """Run a worker without faults until it is idle. Return False if it does not get there."""
-        schedule = self._world.schedule
+        progress = self._world.new_progress()
         process = CoroutineClient(client, self._world.plan.client_timeout)
-        process.start(self._drain(process))
-        schedule.run_until(schedule.now + timeout, lambda: not process.is_running)
-        is_idle = not process.is_running
+        process.start(self._drain(process, progress))
+        is_idle = progress.run_until(lambda: not process.is_running)
         process.kill()
         return is_idle
 
-    async def _drain(self, process: CoroutineClient) -> None:
+    async def _drain(self, process: CoroutineClient, progress: Progress) -> None:
         worker = self.worker(process)
         while True:
             try:
                 changes = await self._take(worker, BATCH_KEYS, 0)
                 for change in changes:
                     self.apply(change)
+                    progress.reach(change.record_key, *change.values)
                 if changes:
                     await worker.confirm(changes)
                 elif worker.is_active:

@@ -17,12 +17,14 @@ from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.model.records.crdt_counter import is_cleared
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import Value, split_values
+from kvorum.retry import PROGRESS_TIMEOUT_SECONDS
 from kvorum.simulator.allowances import SETTLE_US
 from kvorum.simulator.checks.backups import FinishedBackup, earlier_additions, is_missing_wrongly
 from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans import generate, generate_multi_region
 from kvorum.simulator.plans.plan import SECOND, Plan
+from kvorum.simulator.progress import Progress
 from kvorum.simulator.runtime.blocking_client import BlockingClient
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
@@ -31,7 +33,6 @@ from kvorum.simulator.workloads.collections import read_additions
 FAULTS: Final = (*generate.INSIDE, *generate_multi_region.INSIDE)
 SPEEDUP: Final = 4  # Faults begin this many times earlier, because a restore is short.
 ATTEMPTS: Final = 20
-TIMEOUT_US: Final = 600 * SECOND
 
 
 def check_restore(
@@ -50,11 +51,10 @@ def check_restore(
         world.schedule.run_until(faults_end)
         world.heal()
         # Hinted handoff, Raft and gossip may still have to bring the last writes to the owners.
-        for _ in range(ATTEMPTS):
-            world.schedule.run_until(world.schedule.now + SETTLE_US)
-            problems = _differences(world, backup) or _missing_additions(source, world, backup)
-            if not problems:
-                break
+        world.schedule.run_until(world.schedule.now + SETTLE_US)
+        problems = world.new_progress().resolve(
+            lambda: _differences(world, backup) or _missing_additions(source, world, backup)
+        )
     for problem in problems + world.failures:
         source.fail(f"restore: {problem}")
 
@@ -79,19 +79,21 @@ def _target_plan(plan: Plan, backup: FinishedBackup) -> Plan:
     )
 
 
-def _connect(world: World) -> BlockingClient:
+def _connect(world: World, progress: Progress) -> BlockingClient:
     io = world.add_client(True, region=world.ring.region)
-    return BlockingClient(io, world.plan.client_timeout, world.schedule.now + TIMEOUT_US)
+    return BlockingClient(io, world.plan.client_timeout, progress)
 
 
 def _restore(world: World, open_state: Callable[[], BackupState], heals_at: int) -> list[str]:
     """Repeat the restore until it succeeds. Return its problems."""
     problems: list[str] = []
     for _ in range(ATTEMPTS):
+        # The restore gives up by itself if a fault stops it, and is then repeated.
+        progress = world.new_progress(world.plan.duration + int(PROGRESS_TIMEOUT_SECONDS) * SECOND)
         try:
-            with closing(open_state()) as backup, _connect(world) as client:
+            with closing(open_state()) as backup, _connect(world, progress) as client:
                 client.learn_topology()
-                return Restore(client, backup).run().damaged
+                return Restore(client, backup, progress.reach).run().damaged
         except SettingsInvalid:
             # The cluster is not empty. An attempt whose last response was lost may have finished
             # the restore, which the comparison with the backup will show.
@@ -136,7 +138,7 @@ def _missing_additions(source: World, world: World, backup: FinishedBackup) -> l
     names = {table["name"] for table in backup.manifest.tables}
     promised = [write for write in earlier_additions(source, backup) if write.table in names]
     try:
-        with _connect(world) as client:
+        with _connect(world, world.new_progress()) as client:
             tables = sorted({write.table for write in promised})
             found = {table: read_additions(client, table) for table in tables}
     except KvorumError as error:
