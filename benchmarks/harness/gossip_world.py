@@ -25,6 +25,7 @@ from kvorum.model.cluster.topology import Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
 from kvorum.protocol.broadcast_queue import BroadcastQueue
+from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.timers import Timers
@@ -50,9 +51,6 @@ class SameTables:
         assert not users
 
     def on_version(self, member: int, version: int) -> None:
-        """Do nothing, because this simulation creates no tables."""
-
-    def on_synced_with(self, member: int) -> None:
         """Do nothing, because this simulation creates no tables."""
 
 
@@ -96,6 +94,8 @@ class GossipNode(Environment):
             config=world.config,
             ring=SimpleNamespace(is_remote=lambda member: False, machines=world.machines),
         )
+        core.confirmation = Confirmation(self, self.timers, core.ring, me, has_new_disk=False)
+        core.topology_sync.epochs = core.confirmation.epochs
         self.membership = core.membership = Membership(core)
         self.arm()
 

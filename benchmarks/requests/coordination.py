@@ -148,6 +148,7 @@ class _ThreeNodes:
         self.counter = 0
         for node in self.nodes:
             node.peer_features.volatile |= dict.fromkeys(node.env.links, True)
+            node.confirmation.met |= dict.fromkeys(node.env.links, False)
             for link in node.env.links.values():
                 link.open(node.env.now)
                 node.on_data_open(link.peer)

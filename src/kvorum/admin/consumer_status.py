@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from kvorum.admin.json_views import duration_text
 from kvorum.client.follow.results import ConsumerDescription
-from kvorum.client.inspection_results import TableDescription
+from kvorum.client.inspection_results import TableDescription, describe_tables
+from kvorum.client.ops.control_requests import make_list_tables
 from kvorum.errors import KvorumError
 from kvorum.triggers.backlog import ANY, FEED, TRIGGER, describe_readers
 from kvorum.triggers.letter_counts import LetterCounts, count_dead_letters
@@ -114,7 +115,7 @@ def consumer_state(
 
 async def async_consumer_state(client: "AsyncClient", wall: int) -> ConsumerState:
     """Read the state of all consumers. ``wall`` is the node's time in microseconds."""
-    steps = _read_state(await client.tables(), wall, None)
+    steps = _read_state(describe_tables(await client.runtime.run(make_list_tables())), wall, None)
     try:
         requests = next(steps)
         while True:

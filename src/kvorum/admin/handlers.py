@@ -39,6 +39,10 @@ from kvorum.admin.schemas import (
     requested_key,
 )
 from kvorum.admin.status import status_document
+from kvorum.client.follow.requests import make_list_request
+from kvorum.client.follow.results import describe_consumers
+from kvorum.client.inspection_results import describe_tables
+from kvorum.client.ops.control_requests import make_list_tables
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.query_string import int_parameter
@@ -196,13 +200,14 @@ class Api:
 
     async def tables(self, request: Request) -> HttpResponse:
         client = await self.cluster.client()
-        tables = await client.tables()
+        tables = describe_tables(await client.runtime.run(make_list_tables()))
         tables += item_browser.under_own_names(tables)
         return json_response([table_document(table, client.topology) for table in tables])
 
     async def consumers(self, request: Request) -> HttpResponse:
         client = await self.cluster.client()
-        followers = await client.consumers()
+        response = await client.runtime.run(make_list_request(None, with_backlog=True))
+        followers = describe_consumers(response.consumers)
         state = await async_consumer_state(client, self._node.driver.env.wall)
         return json_response(state.with_followers(followers))
 

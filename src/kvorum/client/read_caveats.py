@@ -44,3 +44,14 @@ class ReadCaveats:
                         f"{cause}; read them again when kvorum status reports a healthy cluster"
                     )
                 )
+
+
+def warn_of_unconfirmed_list(subjects: str) -> None:
+    """Warn that a node may have missed changes to the tables, users or consumers."""
+    _warn(
+        IncompleteReadWarning(
+            f"the list of {subjects} may be incomplete or out of date, because the node has a new "
+            "disk or cannot reach a majority of the voters; list them again when kvorum status "
+            "reports a healthy cluster"
+        )
+    )

@@ -11,11 +11,13 @@ from kvorum.model.cluster.member_status import MemberStatusTable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
+from kvorum.model.keyspace import KEY_COMPLETE
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.tables import TableRegistry, default_table
 from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.caller_policy import CallerPolicy
+from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.disk_space import DiskSpace
 from kvorum.protocol.durability_queue import DurabilityQueue
 from kvorum.protocol.environment import Environment
@@ -81,6 +83,9 @@ class SharedState:
         self.space = DiskSpace(env, store, ring, config, me, self.peer_features)
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers(env)
+        # A disk counts as new until it has had a complete replica of some partition.
+        has_new_disk = not any(store.get(KEY_COMPLETE) or b"")
+        self.confirmation = Confirmation(env, self.timers, ring, me, has_new_disk)
         self.shared_limits = SharedLimits(env)
         self.queries = PeerQueries(env, self.timers, store.nonce)
         self.when_durable = DurabilityQueue(store)

@@ -139,6 +139,7 @@ class Tables(msgspec.Struct, forbid_unknown_fields=True):
     """The list of tables."""
 
     tables: list[Table]
+    may_miss_acknowledged: Yes | UnsetType = UNSET
 
 
 def table_document(table: TableDescription, name_of: Callable[[int], str]) -> Any:

@@ -120,7 +120,10 @@ class ListTablesRequest(GetTableRequest):
 
     @override
     def answer(self, message: TableAnswer) -> HttpResponse:
-        return json_answer(200, Tables(self.documents(message)))
+        tables = Tables(self.documents(message))
+        if message.is_unconfirmed:
+            tables.may_miss_acknowledged = True
+        return json_answer(200, tables)
 
 
 class TableChange(TableManagementRequest):

@@ -253,12 +253,6 @@ class Exemption(Enum):
         "operate/regions.md#create-a-cluster-with-regions",
         "For the first few seconds, the nodes refuse writes",
     )
-    # A DynamoDB call on a node with a new disk, if there is a second such node.
-    EMPTY_CATALOG = KnownFault(
-        "empty nodes report existing tables as missing",
-        "reference/dynamodb.md#outages",
-        "New nodes that can reach only each other report all tables as missing",
-    )
     # The hints for one owner, after a partition has moved.
     READDRESSED_HINTS = KnownFault(
         "hints exceed their limit after a partition has moved",

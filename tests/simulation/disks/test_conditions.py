@@ -12,6 +12,7 @@ from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.restart_check import check_restart
 from kvorum.admin.status import available_members, readable_members
+from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.keyspace import SPACE_LOG
@@ -144,7 +145,7 @@ class Lab:
     def claims(self):
         """Return the tables that status calls unavailable."""
         statuses, topology = self.client.statuses(), self.world.ring.topology
-        tables = [table for table in self.client.tables() if table.name in TABLES]
+        tables = [table for table in tables_of(self.client, {}) if table.name in TABLES]
         up = available_members(topology, statuses)
         unavailable = set().union(*unavailable_tables(topology, statuses, tables, up).values())
         outages = atomic_outages(topology, statuses, tables)

@@ -160,6 +160,7 @@ def lost_tables(seed):
                 second.table(name).put("k", b"x", w=1)
                 written.add(name)
         cluster.heal()
+        cluster.sleep(2)  # Until all connections are back, the list of tables is unconfirmed.
         client = cluster.client()
         existing = {table.name for table in client.tables()}
         return [one for one in written if one not in existing or not client.table(one).get("k")]
@@ -168,7 +169,7 @@ def lost_tables(seed):
 @pytest.mark.long
 def test_no_table_is_lost_to_an_earlier_drop_unless_a_minority_may_create_it(monkeypatch):
     assert not any(map(lost_tables, range(1, 9)))
-    monkeypatch.setattr(TableVoters, "are_majority", lambda self, members: True)
+    monkeypatch.setattr(TableVoters, "are_majority", lambda self, members, with_me=True: True)
     assert any(map(lost_tables, range(1, 9)))
 
 

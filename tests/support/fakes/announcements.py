@@ -18,3 +18,4 @@ def learn_peer(node: Node, member: int, without: type[Message] | None = None) ->
     kinds = {*node.request_handlers, *node.message_handlers}
     announce(welcome, [kind for kind in kinds if kind is not without])
     node.peer_features.learn_welcome(member, welcome)
+    node.confirmation.on_handshake(member, welcome.is_blank)

@@ -11,6 +11,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
 from kvorum.protocol.broadcast_queue import BroadcastQueue
+from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.timers import Timers
@@ -58,9 +59,6 @@ class FakeComponents:
     def on_version(self, member: int, version: int) -> None:
         """Do nothing, because no test creates a table."""
 
-    def on_synced_with(self, member: int) -> None:
-        """Do nothing, because no test waits for this notification."""
-
     # Handshakes and clocks.
 
     def on_heard(self, member: int, nonce: bytes) -> None:
@@ -93,6 +91,9 @@ class OneMember:
         self.timers = Timers(self.env)
         self.documents = FakeComponents()
         self.members = MemberStatusTable(ids[1:], self.env.now)
+        ring = Ring(some_topology(members))
+        confirmation = Confirmation(self.env, self.timers, ring, 1, has_new_disk=False)
+        self.documents.epochs = confirmation.epochs
         core: Any = SimpleNamespace(
             members=self.members,
             broadcasts=BroadcastQueue(self.members, self.config.gossip_bytes_max),
@@ -106,7 +107,8 @@ class OneMember:
             tables=self.documents,
             handshakes=self.documents,
             clocks=SimpleNamespace(on_response=lambda *_: None, confirmed_wall=0),
-            ring=Ring(some_topology(members)),
+            ring=ring,
+            confirmation=confirmation,
         )
         self.membership = core.membership = Membership(core)
         self.detector = self.membership.detector

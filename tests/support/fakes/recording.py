@@ -380,7 +380,7 @@ class OneNode:
             for member in self.others:
                 self.node.on_control(member, GenerationStates([]))
                 self.node.catch_up.on_synced(member, list(range(self.ring.partitions)))
-                self.node.tables.on_synced_with(member)
+                self.node.confirmation.on_synced_with(member)
             self.env.reported.clear()
 
     def _open(self) -> Store:

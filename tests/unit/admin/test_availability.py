@@ -7,6 +7,7 @@ import pytest
 from kvorum import KvorumError
 from kvorum.admin.availability import atomic_outages
 from kvorum.admin.fault_tolerance import margin_of
+from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
 
@@ -15,7 +16,7 @@ OUTAGE = ("Outage", "atomic", "DynamoDB")
 
 def outages_seen_at(cluster: Cluster, node: str) -> list[str]:
     with cluster.client(node) as client:
-        return atomic_outages(client.learn_topology(), client.statuses(), client.tables())
+        return atomic_outages(client.learn_topology(), client.statuses(), tables_of(client, {}))
 
 
 def test_outage_is_reported_only_in_the_region_that_cannot_reach_the_primary() -> None:
@@ -76,7 +77,7 @@ def test_owner_with_a_new_disk_does_not_count_while_another_owner_is_down(is_wip
             assert seats["1a"] == b"taken"
         outages = outages_seen_at(cluster, "a")
         assert len(outages) == is_wiped
-        margin = margin_of(client.topology, client.tables(), [1, 2], bool(outages))
+        margin = margin_of(client.topology, tables_of(client, {}), [1, 2], bool(outages))
         assert ("remain available" in margin.text) != is_wiped
         cluster.start("c", at_once=True)
         cluster.sleep(3)

@@ -1,6 +1,7 @@
 """The fields of the overview from which the admin page builds its headline."""
 
 from kvorum.admin.overview import LastBackups, Overview, last_backups, overview_document
+from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in
 from kvorum.errors import NoNodeReachable
 from kvorum.model.dynamodb_names import public_names
@@ -11,7 +12,7 @@ def overview_at(cluster: Cluster, node: str) -> Overview:
     with cluster.client(node) as client:
         statuses = client.statuses()
         own = answers_in(statuses)[node]
-        return overview_document(client.learn_topology(), statuses, own, 0, client.tables())
+        return overview_document(client.learn_topology(), statuses, own, 0, tables_of(client, {}))
 
 
 def test_only_tables_that_lack_a_quorum_are_unavailable() -> None:

@@ -34,7 +34,8 @@ def tables_of(client: Client, statuses: Statuses) -> list[TableDescription]:
         # If the node has failed since it sent its status, any other node will have to do.
         with suppress(NoNodeReachable):
             return describe_tables(client.runtime.run(request))
-    return client.tables()
+    # Unlike ``client.tables()``, this does not warn of an outage, which the statuses show anyway.
+    return describe_tables(client.runtime.run(make_list_tables()))
 
 
 def _knowledge_of_tables(status: StatusAnswer) -> tuple[bool, int, int]:

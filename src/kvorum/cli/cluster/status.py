@@ -59,6 +59,7 @@ from kvorum.cli.data.tables import size_cells
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.framework.error_handling import OK, REFUSED
 from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out, size_text
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.client.sync_client import Client
@@ -330,7 +331,8 @@ def _tables_text(tables: list[TableDescription]) -> str:
 def _consumers_of(client: Client, tables: list[TableDescription]) -> list[Consumer] | KvorumError:
     """Describe the consumers. An error is returned, so that it cannot hide the other results."""
     try:
-        followers = client.consumers()
+        with printed_warnings():
+            followers = client.consumers()
     except KvorumError as error:
         return error
     return consumer_state(client, tables).with_followers(followers)

@@ -11,6 +11,7 @@ from kvorum.cli.framework.common_options import (
     secure_file,
 )
 from kvorum.cli.framework.output import out
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.net.credentials import format_connection_url, read_connection_config
 from kvorum.client.sync_client import Client
 from kvorum.client.users import LEVELS, User, UserAction, UserChanged
@@ -123,7 +124,7 @@ def remove(name: UserName, nodes: Nodes = DEFAULT_NODES) -> None:
 
 def list_users(nodes: Nodes = DEFAULT_NODES) -> None:
     """List all users with their permissions and key numbers."""
-    with _connect(nodes) as client:
+    with _connect(nodes) as client, printed_warnings():
         users = client.users()
     out.json([user._asdict() for user in users])
     rows = [[user.name, _permissions_text(user), ", ".join(map(str, user.keys))] for user in users]

@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from kvorum.admin.json_views import counted
-from kvorum.cli.data.read_warnings import PARTIAL_READ_NOTE, printed_warnings
 from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound, using
 from kvorum.cli.framework.output import out, records_text, require_consent, shown
+from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE, printed_warnings
 from kvorum.client.arguments import BYTES, KEY_BYTES_MAX
 from kvorum.client.listing import Listing, RangeWalk, range_query
 from kvorum.client.results import Stored

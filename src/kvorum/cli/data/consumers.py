@@ -21,6 +21,7 @@ from kvorum.cli.framework.common_options import (
     utf8,
 )
 from kvorum.cli.framework.output import out, require_consent
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES, LEGACY_CONSUMERS
@@ -49,7 +50,7 @@ def list_consumers(
     The backlog is "at least N" or "unknown" if the nodes have not counted all keys, for example
     because there are very many, or because the table is being written to.
     """
-    with connect_to(nodes) as client:
+    with connect_to(nodes) as client, printed_warnings():
         tables = client.tables()
         if logged_tables(tables) and all(other.name != LEASES for other in tables):
             try:

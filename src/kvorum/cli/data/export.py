@@ -25,7 +25,6 @@ import msgspec
 from kvorum.admin.json_views import text_document
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.exported_elements import elements_in, exported_fields
-from kvorum.cli.data.read_warnings import printed_warnings
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     AllowIncomplete,
@@ -39,6 +38,7 @@ from kvorum.cli.framework.common_options import (
     tables_named,
 )
 from kvorum.cli.framework.output import out, records_text, typed_bytes
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import Record

@@ -20,7 +20,6 @@ from kvorum.admin.json_views import (
     text_document,
 )
 from kvorum.bounded_input import read_file, read_stream
-from kvorum.cli.data.read_warnings import PARTIAL_READ_NOTE
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -44,6 +43,7 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.error_handling import NotFound, using
 from kvorum.cli.framework.output import acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import BadParameter, MissingParameter, Verbatim
+from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE
 from kvorum.client.arguments import JSON, put_options, table_name
 from kvorum.client.ops.requests import make_change, make_get
 from kvorum.client.results import Found, Sibling, Stored, after_read, live_versions, oldest_first

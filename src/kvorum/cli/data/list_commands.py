@@ -8,7 +8,6 @@ import msgspec
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.export import record_line
 from kvorum.cli.data.key_commands import elements_text
-from kvorum.cli.data.read_warnings import printed_warnings
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     AllowIncomplete,
@@ -21,6 +20,7 @@ from kvorum.cli.framework.common_options import (
     dynamodb_table,
 )
 from kvorum.cli.framework.output import json_line, out, shown, typed_bytes
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record

@@ -16,6 +16,7 @@ from kvorum.cli.framework.common_options import (
     utf8,
 )
 from kvorum.cli.framework.output import out, require_consent, size_text
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.arguments import table_id_bytes
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.sync_client import Client
@@ -50,7 +51,7 @@ def size_cells(table: TableDescription) -> list[str]:
 
 def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
     """List all tables with their settings, record counts and sizes before replication."""
-    with connect_to(nodes) as client:
+    with connect_to(nodes) as client, printed_warnings():
         tables = client.tables()
         topology = client.topology
     out.json([table_document(table, topology) for table in tables])

@@ -24,6 +24,7 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.inspection_results import decode_aside, decode_copies, describe_tables
 from kvorum.client.ops import control_requests
+from kvorum.client.read_caveats import warn_of_unconfirmed_list
 from kvorum.client.results import BaseClient
 from kvorum.client.runtime.async_interface import AsyncRuntime
 from kvorum.client.users import (
@@ -181,17 +182,24 @@ class AsyncStoreCalls(BaseClient):
         await self.runtime.run(control_requests.make_drop_table(name, table_id))
 
     async def tables(self) -> list[TableDescription]:
-        """Return a description of every table, sorted by name."""
-        return describe_tables(await self.runtime.run(control_requests.make_list_tables()))
+        """Return a description of every table, sorted by name.
+
+        A node that may have missed creations or drops causes an ``IncompleteReadWarning``.
+        """
+        response = await self.runtime.run(control_requests.make_list_tables())
+        if response.is_unconfirmed:
+            warn_of_unconfirmed_list("tables")
+        return describe_tables(response)
 
     async def consumers(self, table: str | None = None) -> list[ConsumerDescription]:
         """Describe the consumers of ``follow()`` with their backlogs, for one table or for all."""
         from kvorum.client.follow.requests import make_list_request
         from kvorum.client.follow.results import describe_consumers
 
-        return describe_consumers(
-            (await self.runtime.run(make_list_request(table, True))).consumers
-        )
+        response = await self.runtime.run(make_list_request(table, True))
+        if response.is_unconfirmed:
+            warn_of_unconfirmed_list("consumers")
+        return describe_consumers(response.consumers)
 
     async def drop_consumer(self, table: str, name: str) -> None:
         """Permanently delete a consumer of ``follow()``, and its record of what it has received.
@@ -329,7 +337,10 @@ class AsyncStoreCalls(BaseClient):
 
     async def users(self) -> list[User]:
         """Return all users, with their rights, valid key numbers and rate limits."""
-        return decode_users((await self.runtime.run(control_requests.make_list_users())).users)
+        response = await self.runtime.run(control_requests.make_list_users())
+        if response.is_unconfirmed:
+            warn_of_unconfirmed_list("users")
+        return decode_users(response.users)
 
     async def change_user(
         self,

@@ -19,6 +19,7 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.inspection_results import decode_aside, decode_copies, describe_tables
 from kvorum.client.ops import control_requests
+from kvorum.client.read_caveats import warn_of_unconfirmed_list
 from kvorum.client.results import BaseClient
 from kvorum.client.runtime.interface import Runtime
 from kvorum.client.users import (
@@ -172,15 +173,24 @@ class StoreCalls(BaseClient):
         self.runtime.run(control_requests.make_drop_table(name, table_id))
 
     def tables(self) -> list[TableDescription]:
-        """Return a description of every table, sorted by name."""
-        return describe_tables(self.runtime.run(control_requests.make_list_tables()))
+        """Return a description of every table, sorted by name.
+
+        A node that may have missed creations or drops causes an ``IncompleteReadWarning``.
+        """
+        response = self.runtime.run(control_requests.make_list_tables())
+        if response.is_unconfirmed:
+            warn_of_unconfirmed_list("tables")
+        return describe_tables(response)
 
     def consumers(self, table: str | None = None) -> list[ConsumerDescription]:
         """Describe the consumers of ``follow()`` with their backlogs, for one table or for all."""
         from kvorum.client.follow.requests import make_list_request
         from kvorum.client.follow.results import describe_consumers
 
-        return describe_consumers((self.runtime.run(make_list_request(table, True))).consumers)
+        response = self.runtime.run(make_list_request(table, True))
+        if response.is_unconfirmed:
+            warn_of_unconfirmed_list("consumers")
+        return describe_consumers(response.consumers)
 
     def drop_consumer(self, table: str, name: str) -> None:
         """Permanently delete a consumer of ``follow()``, and its record of what it has received.
@@ -316,7 +326,10 @@ class StoreCalls(BaseClient):
 
     def users(self) -> list[User]:
         """Return all users, with their rights, valid key numbers and rate limits."""
-        return decode_users((self.runtime.run(control_requests.make_list_users())).users)
+        response = self.runtime.run(control_requests.make_list_users())
+        if response.is_unconfirmed:
+            warn_of_unconfirmed_list("users")
+        return decode_users(response.users)
 
     def change_user(
         self,

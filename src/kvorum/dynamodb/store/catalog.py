@@ -539,20 +539,9 @@ class Catalog:
         return (yield from read_log_ends(call, table, partitions))
 
     def _catalog_table(self, call: NodeCall) -> Steps[TableSettings | None]:
-        """Return the catalog table, if any. A node with an empty disk first asks its peers."""
+        """Return the catalog table, or None if it certainly does not exist. Raises ``Failure``."""
         node = self._node
-
-        def wait(done: Callable[[None], None]) -> None:
-            node.tables.when_known(lambda: done(None))
-
-        if not node.tables.are_known and node.registry.by_name(CATALOG) is None:
-            yield from call.wait_for(wait)
         settings = node.registry.by_name(CATALOG)
-        if settings is None and not node.tables.has_synced:
-            raise Failure(
-                "ServiceUnavailable",
-                "This node has not received the list of tables from another node yet. Try again",
-            )
         if settings is None:
             # This node may have missed the creation, for example during a freeze. The query makes
             # it ask the voters.

@@ -144,10 +144,10 @@ class Consumers(Feature):
     # Creating, dropping and listing consumers.
 
     def _on_open(self, client: ClientChannel, request: ConsumerOpen) -> None:
-        tables = self._core.tables
-        if not tables.are_known:
+        confirmation = self._core.confirmation
+        if confirmation.is_syncing:
             begin_request(client)
-            tables.when_known(partial(self._open_late, client, request))
+            confirmation.after_sync(partial(self._open_late, client, request))
             return
         self._find(client, request, partial(self._open, client, request))
 
@@ -174,7 +174,7 @@ class Consumers(Feature):
             client.send(failure_frame(request.request, text, may_have_written=request.create))
 
     def _on_drop(self, client: ClientChannel, request: ConsumerDrop) -> None:
-        if not self._core.tables.are_known:
+        if self._core.confirmation.is_syncing:
             raise Overloaded(CONSUMERS_UNKNOWN)
         self._find(client, request, partial(self._drop, client, request))
 
@@ -213,6 +213,7 @@ class Consumers(Feature):
         if request.table_id:
             self._core.tables.live(request.table_id)
         response = self._describe(request.request, self.catalog.consumers(request.table_id))
+        response.is_unconfirmed = self._core.confirmation.is_blank
         if (caller := client.caller) is not None:
             tables = self._core.registry.tables()
             may_list = partial(self._core.caller_policy.may_list_table, caller)

@@ -136,7 +136,7 @@ class Access(CallerPolicy):
         self._secrets = dict(enumerate(secrets))  # The secrets by number. Numbers are never reused.
         self._next_secret = len(secrets)
         self._newest = 0
-        self._accounts = Accounts(node.tables, secrets[0], ca)
+        self._accounts = Accounts(node.tables, node.confirmation, secrets[0], ca)
         self._limits = node.limits
         self._tables = node.registry
         self._users = node.tables.users
@@ -146,6 +146,8 @@ class Access(CallerPolicy):
         # The user registry's change counter when ``_allowed_cache`` was last cleared. The cache is
         # outdated if the counter has moved on.
         self._changes = 0
+        # When each genuine key that this node did not know was first presented, by user and serial.
+        self._unknown_keys: dict[tuple[str, int], int] = {}
         self.is_required = is_required
         self.audit = Audit(node.env)
         self.clients = ClientWatch(node.env)
@@ -209,11 +211,8 @@ class Access(CallerPolicy):
                 break  # The newest secret comes first.
         if caller is not None and self._is_valid(caller):
             return caller
-        tables = self._node.tables
-        if caller is not None and not (tables.are_known and tables.has_synced):
-            known = self._users.known(user)
-            if known is None or serial > known.last:
-                raise Overloaded(USERS_UNKNOWN)
+        if caller is not None and self._may_be_new(user, serial):
+            raise Overloaded(USERS_UNKNOWN)
         env = self._node.env
         env.counters.logins_refused += 1
         # Log only the name of a present or former user, because a client might have sent its access
@@ -222,6 +221,17 @@ class Access(CallerPolicy):
         name_fields = {"user": user, "key_number": serial} if is_known else {}
         env.report("login_refused", peer=peer, **name_fields)
         return None
+
+    def _may_be_new(self, user: str, serial: int) -> bool:
+        """Return whether a genuine key may have been issued without this node's knowledge.
+
+        Any single member can issue a key, so all must have confirmed the users since it appeared.
+        """
+        known = self._users.known(user)
+        if known is not None and serial <= known.last:
+            return False
+        seen_at = self._unknown_keys.setdefault((user, serial), self._node.env.now)
+        return not self._node.confirmation.of_tables_by_all(since=seen_at)
 
     def _is_valid(self, caller: Caller) -> bool:
         if caller.secret not in self._secrets:

@@ -215,7 +215,7 @@ class InboundSession(ConnectionSession):
                 payloads = access.allowed(self.connection, self.caller, payloads)
             elif self._must_wait_for_users(payloads):
                 if not self.held:
-                    self.node.tables.when_known(self.connection.schedule_held_frames)
+                    self.node.confirmation.after_sync(self.connection.schedule_held_frames)
                 self._hold(self.held + payloads)
                 return
         role = self._role
@@ -425,7 +425,7 @@ class InboundSession(ConnectionSession):
 
     def _must_wait_for_users(self, payloads: list[bytes]) -> bool:
         """Return whether a login must wait until this node has fetched the user list from peers."""
-        if self.is_established or self.node.tables.are_known:
+        if self.is_established or not self.node.confirmation.is_syncing:
             return False
         frames = self.held or payloads
         return bool(frames) and decode_hello(frames[0]).user not in ("", OWNER)

@@ -23,6 +23,7 @@ from kvorum.model.cluster.member_status import (
     MemberStatus,
     is_newer_status,
 )
+from kvorum.protocol.confirmation import INITIAL_SYNCS_MAX
 from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import (
@@ -33,8 +34,6 @@ from kvorum.wire.messages.gossip import (
     TopologyPush,
 )
 
-# After it starts, a node exchanges its full gossip state (a push-pull) with this many members.
-START_PULLS: Final = 3
 # Full state exchanges (push-pulls) become rarer as the cluster grows. The time between them
 # increases by the configured interval for each group of this many members.
 MEMBERS_PER_PULL_INTERVAL: Final = 128
@@ -65,9 +64,10 @@ class Gossip:
         # When this node last tried to reconcile with a peer whose topology or tables differed. The
         # dictionary key consists of the topology and table versions of both nodes.
         self._compared: dict[tuple[int, int, int, int], int] = {}
-        self._pulls_left = START_PULLS
+        self._pulls_left = INITIAL_SYNCS_MAX
         # By machine, the member that is asked for its state after this node's start.
         self._first_pulled = {core.ring.machines.of(core.me): core.me}
+        self._has_asked_to_fill_in = False
         self._fetched_at = -FETCH_INTERVAL_US
         core.timers.at(core.env.now + self._next_pull_delay(), self.periodic_pull)
 
@@ -123,7 +123,7 @@ class Gossip:
         """Merge tables and users, and record the member's topology epoch."""
         self._core.tables.learn(news.tables, news.users)
         self._core.tables.on_version(member, news.tables_version)
-        self._core.topology_sync.epochs[member] = news.topology_epoch
+        self._core.confirmation.epochs[member] = news.topology_epoch
 
     def _correct(self, sender: int, status: MemberStatus) -> None:
         """If the sender's view of a member is outdated, queue the newer state for the sender.
@@ -170,12 +170,24 @@ class Gossip:
         """Exchange the full gossip state with a member, if it is among the first to connect.
 
         Only one node of each other machine is asked, because the initial sync counts machines.
+        A node with a new disk also asks the first member whose disk is not new.
         """
-        if not self._pulls_left:
-            return
-        if self._first_pulled.setdefault(self._core.ring.machines.of(member), member) == member:
+        core = self._core
+        fills_in = core.confirmation.can_fill_in(member) and not self._has_asked_to_fill_in
+        self._has_asked_to_fill_in |= fills_in
+        machine = core.ring.machines.of(member)
+        if self._pulls_left and self._first_pulled.setdefault(machine, member) == member:
             self._pulls_left -= 1
             self.pull(member)
+        elif fills_in:
+            self.pull(member)
+
+    def pull_while_blank(self) -> None:
+        """On a new disk, ask the members in turn until one of them can confirm the tables."""
+        core = self._core
+        core.confirmation.check_if_cluster_is_new()  # An awaited member may have been removed.
+        if core.confirmation.is_blank and (peers := list(filter(core.env.reaches, core.peer_ids))):
+            self.pull(peers[self._number % len(peers)])
 
     def periodic_pull(self) -> None:
         """Exchange the full gossip state with a random member. This is called periodically."""
@@ -249,6 +261,7 @@ class Gossip:
         if request.gossip.tables_version != everything.tables_version:
             everything.tables, everything.users = self._core.tables.everything()
         response = PushPullResponse(request.number, everything)
+        response.is_blank = self._core.confirmation.is_blank
         if request.gossip.topology_epoch < everything.topology_epoch:
             newer = self._core.topology_sync.topology_since(request.gossip.topology_epoch)
             if isinstance(newer, TopologyPush):
@@ -265,7 +278,7 @@ class Gossip:
         core = self._core
         topology_sync = core.topology_sync
         self._learn_all(member, response.gossip)
-        core.tables.on_synced_with(member)
+        core.confirmation.on_synced_with(member, response.is_blank)
         if response.document:
             topology_sync.learn_topology(response.document)
         if response.gossip.topology_epoch < topology_sync.newest.epoch:

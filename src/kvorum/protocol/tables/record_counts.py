@@ -36,6 +36,7 @@ class RecordCounter:
         self._sizes: Sizes = {}
         self._counted_at = -CACHE_LIFETIME_US  # When the latest count began.
         self._cached_is_estimate = True  # Whether the cached result is an estimate.
+        self.silent: list[int] = []  # The members that did not respond to the latest count.
         # The callbacks to run when the count in progress has finished.
         self._waiting: list[Callable[[], None]] = []
         # The callbacks of requests that arrived while a count was already in progress. These
@@ -96,6 +97,7 @@ class RecordCounter:
         """Compute the totals, and run the waiting callbacks."""
         ring = self._shared.ring
         reports: dict[int, list[tuple[bytes, int, int]]] = {}
+        self.silent = [one for one in results if not isinstance(results[one], TablesUpdated)]
         has_estimates = False
         for member, result in results.items():
             # A member reports no sizes if it is still counting.

@@ -98,9 +98,6 @@ from kvorum.wire.messages import (
 )
 
 BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
-# After starting, a node waits for at most this many members to send their tables and users. Waiting
-# for more would be pointless, because gossip fetches the full state from only this many members.
-INITIAL_SYNCS_MAX: Final = 3
 TABLES_MAX: Final = 10_000  # Maximum number of tables in a cluster. Dropped tables do not count.
 SETTINGS_BYTES_MAX: Final = 2048  # Limits unknown options, which a node cannot validate.
 RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
@@ -142,17 +139,7 @@ class _PendingChange:
 
 
 class Tables:
-    """Maintains this node's copy of the tables and users, and handles requests to change them.
-
-    Tables and users may have been added or removed while a node was down. After a start, the node
-    therefore syncs with other members before it creates or lists tables, or lets users log in.
-    Otherwise it could create a second table with an existing name, and the two tables would hide
-    each other's records.
-
-    The wait ends when this node and the members that have responded are on a majority of the
-    machines, when three other machines have responded, or after one second. The nodes of its own
-    machine do not count, because they were down together with it, and may have empty disks too.
-    """
+    """Maintains this node's copy of the tables and users, and handles requests to change them."""
 
     def __init__(
         self,
@@ -166,15 +153,9 @@ class Tables:
         self._shared = shared
         self._version_writer = version_writer
         self._lease = lease
-        store, ring = shared.store, shared.ring
+        store = shared.store
         self._changes: dict[_PendingChange, None] = {}
-        # How many other machines must send their tables and users after this node starts. The value
-        # is 0 once the node has stopped waiting for them.
-        self._syncs_needed = min(ring.machines.total // 2, INITIAL_SYNCS_MAX)
-        self._synced_members: dict[int, None] = {}
-        self._awaiting: list[Callable[[], None]] = []
-        if self._syncs_needed:
-            shared.timers.at(shared.env.now + QUERY_TIMEOUT.us, self.end_initial_sync)
+        self._confirmation = shared.confirmation
         self.users = UserRegistry()
         for _, encoded in _read_space(store, SPACE_USERS):
             self.users.merge(_decode_register(encoded))
@@ -188,43 +169,6 @@ class Tables:
         for key, _ in _read_space(store, SPACE_SWEPT):
             self.dropped.ids.pop(key[len(SPACE_SWEPT) :], None)
         self.dropped.wake()
-
-    # The initial sync after a start.
-
-    @property
-    def are_known(self) -> bool:
-        """Whether enough members have sent their tables and users, or the wait has timed out."""
-        return not self._syncs_needed
-
-    @property
-    def has_synced(self) -> bool:
-        """Whether another machine, if there is one, has sent its tables since this node started."""
-        return bool(self._synced_members) or self._shared.ring.machines.total == 1
-
-    def when_known(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once this node has fetched the tables and users after its start.
-
-        If it has already done so, the callback is called immediately.
-        """
-        if self._syncs_needed:
-            self._awaiting.append(callback)
-        else:
-            callback()
-
-    def on_synced_with(self, member: int) -> None:
-        """Record that a member has sent all the tables and users that this node lacked."""
-        machines = self._shared.ring.machines
-        if machines.are_apart(member, self._shared.me):
-            self._synced_members[member] = None
-        if self._syncs_needed and machines.count(self._synced_members) >= self._syncs_needed:
-            self.end_initial_sync()
-
-    def end_initial_sync(self) -> None:
-        """Stop waiting for other members' tables and users, and use those that are known."""
-        self._syncs_needed = 0
-        awaiting, self._awaiting = self._awaiting, []
-        for callback in awaiting:
-            callback()
 
     # The local registries.
 
@@ -246,9 +190,11 @@ class Tables:
 
         A client reacts to ``UNKNOWN_TABLE`` by looking up the table's name again.
         """
-        if not self._is_unheard_of(table_id) or self.voters.are_reachable:
-            return UNKNOWN_TABLE, no_table(table_id)
-        return QUORUM_NOT_MET, str(self.voters.refusal(_cannot_tell(table_id.hex())))
+        if self._is_unheard_of(table_id):
+            doubt = self.voters.doubt(_cannot_tell(table_id.hex()))
+            if doubt is not None:
+                return QUORUM_NOT_MET, str(doubt)
+        return UNKNOWN_TABLE, no_table(table_id)
 
     def _is_unheard_of(self, table_id: bytes) -> bool:
         return table_id != NO_TABLE and self._registry.by_id(table_id) is None
@@ -297,7 +243,8 @@ class Tables:
 
     def on_version(self, member: int, version: int) -> None:
         """Note the ``version`` of a member's tables."""
-        if self.voters.has_unconfirmed and version == self.version:
+        if version == self.version:
+            self._confirmation.on_equal_tables(member)
             self.voters.on_equal_tables(member)
 
     def send_all(self, member: int) -> None:
@@ -352,7 +299,9 @@ class Tables:
     def _send_change(self, member: int, change: _PendingChange) -> None:
         """Ask a member to merge a change. If it is not connected, ``on_open`` asks again."""
         on_result = partial(self._on_confirmation, member, change)
-        self._shared.queries.ask(member, change.update, TablesUpdated, on_result)
+        # The response waits for the member's disk, which may take longer than one round.
+        timeout_us = self._shared.config.request_timeout_ms * 1000
+        self._shared.queries.ask(member, change.update, TablesUpdated, on_result, timeout_us)
 
     def _on_confirmation(
         self, member: int, change: _PendingChange, result: TablesUpdated | NoResponse
@@ -370,7 +319,7 @@ class Tables:
     @property
     def changing(self) -> bool:
         """Whether any client is waiting for a change or for the list of tables."""
-        return bool(self._changes or self._awaiting or self.counting.busy)
+        return bool(self._changes or self._confirmation.has_waiters or self.counting.busy)
 
     def limits_of(self, tables: Sequence[TableSettings]) -> list[AclRegister]:
         """Return the rate limits of these tables."""
@@ -389,13 +338,18 @@ class Tables:
         """Respond with the tables that the client may see, once their records have been counted."""
         begin_request(client)
         send_list = partial(self._send_list, client, query.request)
-        self.when_known(partial(self.counting.count, send_list))
+        self._confirmation.after_sync(partial(self.counting.count, send_list))
 
     def _send_list(self, client: ClientChannel, request: int) -> None:
         tables, policy = self._registry.tables(), self._shared.caller_policy
         if (caller := client.caller) is not None:
             tables = [table for table in tables if policy.may_list_table(caller, table)]
-        client.answer(encode(self.described(client, request, tables)))
+        response = self.described(client, request, tables)
+        heard = [voter for voter in self.voters.others if voter not in self.counting.silent]
+        response.is_unconfirmed = self._confirmation.is_blank or not self.voters.are_majority(
+            list(filter(self._shared.env.reaches, heard))
+        )
+        client.answer(encode(response))
 
     def described(
         self,
@@ -468,7 +422,7 @@ class Tables:
                 "unreachable and may already have a table of that name. Retry when it is "
                 "reachable"
             )
-        if not self.are_known:
+        if self._confirmation.is_syncing:
             self._postpone(client, create.request, retry)
             return
         self._check_members_know(settings, create.options)
@@ -650,7 +604,7 @@ class Tables:
     def _postpone(self, client: ClientChannel, request: int, handle: Callable[[], None]) -> None:
         """Handle a request again once this node has fetched the tables after its start."""
         begin_request(client)
-        self.when_known(partial(self._resume, client, request, handle))
+        self._confirmation.after_sync(partial(self._resume, client, request, handle))
 
     def _resume(self, client: ClientChannel, request: int, handle: Callable[[], None]) -> None:
         """Handle an open request again, now that this node knows more tables."""
@@ -678,7 +632,7 @@ class Tables:
                 raise self.voters.refusal(outcome)
             retry()
 
-        if not self.are_known:
+        if self._confirmation.is_syncing:
             # This node may have been down when a table was created, or lost it in a power loss.
             self._postpone(client, request, retry)
             return False
@@ -712,7 +666,7 @@ class Tables:
             return
 
         def on_finished(silent: list[int]) -> None:
-            if self.voters.are_majority(change.confirmed):
+            if self._has_majority(change):
                 self._resume(client, request, handle)
             else:
                 end_request(client)
@@ -737,14 +691,22 @@ class Tables:
         registry, request = self._registry, getattr(message, "request", 0)
         table_id: bytes = getattr(message, "table_id", b"")
 
+        def deny_name(name: str) -> None:
+            if registry.by_name(name) is None and self._confirmation.is_blank:
+                raise self.voters.refusal_of_new_disk(_cannot_tell(name))
+            retry()
+
         def deny_id() -> None:
+            if self._is_unheard_of(table_id) and self._confirmation.is_blank:
+                raise self.voters.refusal_of_new_disk(_cannot_tell(table_id.hex()))
             if registry.live(table_id) is None:
                 raise error
             # The request cannot simply be repeated, because its access rights were not checked.
             raise QuorumNotMet(f"this node has only now heard of the table {table_id.hex()}; retry")
 
         if isinstance(message, TableQuery | TableSet | OptionsRestore | TableDrop):
-            self.ask_voters(client, request, [message.name], [table_id] if table_id else [], retry)
+            ids = [table_id] if table_id else []
+            self.ask_voters(client, request, [message.name], ids, partial(deny_name, message.name))
         elif table_id and self._is_unheard_of(table_id):
             self.ask_voters(client, request, [], [table_id], deny_id)
         else:
@@ -986,13 +948,14 @@ class Tables:
         """Like ``_spread``, but the outcome is unknown unless most voters confirm the settings."""
 
         def on_finished(unreached: list[int]) -> None:
-            if self.voters.are_majority(change.confirmed):
+            if self._has_majority(change):
                 on_confirmed(unreached)
                 return
+            late = unreached if change.on_disk else [*unreached, self._shared.me]
             text = (
                 "the change has not reached a majority of the voters, because these did not "
-                f"respond: {self.voters.names(unreached)}. It can still take effect; repeat it "
-                "when they are reachable"
+                f"store it in time: {self.voters.names(late)}. It can still take effect; repeat it "
+                "when they are available"
             )
             client.answer(unknown_frame(request, text, QUORUM_NOT_MET))
 
@@ -1017,14 +980,15 @@ class Tables:
     def _on_round_end(self, change: _PendingChange, deadline: int) -> None:
         """Finish a change, unless it needs voters that are only slow, as after a pause."""
         voters = self.voters
-        lacks_voters = change.needs is not _Needs.REACHABLE and not voters.are_majority(
-            change.confirmed
-        )
+        lacks_voters = change.needs is not _Needs.REACHABLE and not self._has_majority(change)
         has_time = self._shared.env.now + QUERY_TIMEOUT.us < deadline
         if change in self._changes and lacks_voters and has_time and voters.are_reachable:
             self._send_round(change, deadline)
         else:
             self.finish(change)
+
+    def _has_majority(self, change: _PendingChange) -> bool:
+        return self.voters.are_majority(change.confirmed, with_me=change.on_disk)
 
     def _on_durable(self, change: _PendingChange) -> None:
         change.on_disk = True
@@ -1037,7 +1001,7 @@ class Tables:
 
     def finish_if_ready(self, change: _PendingChange) -> None:
         """Finish a change if it is on disk and has all confirmations that it can wait for."""
-        has_enough = change.needs is _Needs.VOTERS and self.voters.are_majority(change.confirmed)
+        has_enough = change.needs is _Needs.VOTERS and self._has_majority(change)
         if has_enough or (change.on_disk and not any(map(self._is_reachable, change.waiting))):
             self.finish(change)
 

@@ -2,9 +2,10 @@
 
 Table ids are derived from names, and a drop of an id is permanent. If two sides of a network
 partition could each create a name, a drop on one side would delete the other side's table. A
-creation or a drop therefore succeeds only once a majority of the voters has it. Any two majorities
-share a voter, so a later creation learns of the drop and takes the next id. For the same reason, a
-table that a majority of the voters does not know has never been created successfully.
+creation or a drop therefore succeeds only once it is on the disks of a majority of the voters. Any
+two majorities share a voter, so a later creation learns of the drop and takes the next id. For the
+same reason, a table that a majority of the voters does not know has never been created
+successfully, unless their disks are new (``protocol/confirmation.py``).
 
 The voters are those of the topology. There are three on different machines, however large the
 cluster is, and a cluster of one or two nodes has one.
@@ -13,22 +14,8 @@ cluster is, and a cluster of one or two nodes has one.
 from collections.abc import Container
 
 from kvorum.errors import QuorumNotMet
-from kvorum.model.cluster.machines import FailureDomains
-from kvorum.model.cluster.regions import primary_region_of
-from kvorum.model.cluster.topology import Topology
+from kvorum.protocol.confirmation import voters_of
 from kvorum.protocol.shared_state import SharedState
-
-
-def voters_of(topology: Topology) -> tuple[int, ...]:
-    """Return the voters, or one node of each machine in the primary region until there are any.
-
-    A machine with new disks starts from a topology without voters, and must not be a majority.
-    """
-    if topology.voters:
-        return topology.voters
-    primary = primary_region_of(topology.members, ())
-    machines = FailureDomains([one for one in topology.members if one.region == primary])
-    return tuple(dict.fromkeys(machines.of(member.id) for member in machines.members))
 
 
 class TableVoters:
@@ -44,10 +31,10 @@ class TableVoters:
         """The voters other than this node."""
         return [one for one in voters_of(self._shared.ring.topology) if one != self._shared.me]
 
-    def are_majority(self, members: Container[int]) -> bool:
-        """Return whether some members and this node include a majority of the voters."""
+    def are_majority(self, members: Container[int], with_me: bool = True) -> bool:
+        """Return whether some members, by default with this node, are a majority of the voters."""
         voters, me = voters_of(self._shared.ring.topology), self._shared.me
-        present = [voter for voter in voters if voter == me or voter in members]
+        present = [voter for voter in voters if (with_me if voter == me else voter in members)]
         # The first voter breaks a tie, so that one of two halves can continue.
         return 2 * len(present) + (voters[0] in present) > len(voters)
 
@@ -58,8 +45,8 @@ class TableVoters:
 
     def names(self, members: Container[int]) -> str:
         """Return the names of the voters among some members, for a message."""
-        ring, voters = self._shared.ring, self.others
-        found = [ring.member(voter) for voter in voters if voter in members]
+        ring = self._shared.ring
+        found = [ring.member(voter) for voter in voters_of(ring.topology) if voter in members]
         return ", ".join(member.name for member in found if member is not None)
 
     def refusal(self, outcome: str, silent: Container[int] | None = None) -> QuorumNotMet:
@@ -71,11 +58,23 @@ class TableVoters:
             f"respond: {self.names(silent)}. Retry when they are reachable"
         )
 
-    # New tables.
+    def doubt(self, outcome: str) -> QuorumNotMet | None:
+        """Return an error if this node may lack tables or users that exist, and otherwise None."""
+        if not self.are_reachable:
+            return self.refusal(outcome)
+        return self.refusal_of_new_disk(outcome) if self._shared.confirmation.is_blank else None
 
-    @property
-    def has_unconfirmed(self) -> bool:
-        return bool(self._unconfirmed)
+    def refusal_of_new_disk(self, outcome: str) -> QuorumNotMet:
+        """Return the error for a missing table, if even most voters may have lost their tables."""
+        shared = self._shared
+        awaited = shared.confirmation.may_know_more()
+        names = ", ".join(one.name for one in shared.ring.topology.members if one.id in awaited)
+        return QuorumNotMet(
+            f"{outcome}, because its disk is new, and these nodes may know more: "
+            f"{names}. Retry when they are reachable or, in a new cluster, create it first"
+        )
+
+    # New tables.
 
     def on_new_table(self, table_id: bytes) -> None:
         if not self.are_majority(()):

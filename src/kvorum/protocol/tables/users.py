@@ -17,6 +17,7 @@ from kvorum.model.users import (
     rights_text,
     secret_id_of,
 )
+from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.tables.table_service import Tables
 from kvorum.wire.codec import encode
@@ -56,8 +57,11 @@ def handle_backup_request(
 class Accounts:
     """Handles the user management requests of a secure cluster."""
 
-    def __init__(self, tables: Tables, secret: bytes, ca: bytes) -> None:
+    def __init__(
+        self, tables: Tables, confirmation: Confirmation, secret: bytes, ca: bytes
+    ) -> None:
         self._tables = tables
+        self._confirmation = confirmation
         self.secret = secret  # The cluster secret from which users' access keys are derived.
         self.ca = ca  # The CA certificates with which clients verify the cluster.
 
@@ -72,7 +76,9 @@ class Accounts:
             handle_backup_request(tables, client, message, secret_id_of(self.secret))
             return
         if isinstance(message, UserList):
-            client.send(encode(UserAnswer(request, self._described(tables.users.users()))))
+            response = UserAnswer(request, self._described(tables.users.users()))
+            response.is_unconfirmed = self._confirmation.is_blank
+            client.send(encode(response))
             return
         tables.check_writable()
         changed = self._changed(message)
@@ -113,7 +119,7 @@ class Accounts:
 
         If the user's own record is included, it is first.
 
-        Raises ``BadRequest`` if the change is not possible.
+        Raises ``Refused`` if the change is not possible.
         """
         registry = self._tables.users
         known = registry.known(change.name)
@@ -128,7 +134,10 @@ class Accounts:
             user = AclRegister(change.name, "", serial, serial, serial)
             return self._checked([user, *self._rights(user, change)])
         if user is None:
-            raise BadRequest(f"there is no user {change.name!r}; create it with kvorum user add")
+            outcome = f"this node cannot tell whether the user {change.name} exists"
+            raise self._tables.voters.doubt(outcome) or BadRequest(
+                f"there is no user {change.name!r}; create it with kvorum user add"
+            )
         if change.what == "set":
             return self._checked(self._rights(user, change))
         if change.what == "key":

@@ -96,7 +96,7 @@ class Fencing:
         self.by = by
         # Logins normally wait until this node has fetched the users from its peers. End that wait,
         # because a fenced node has no connections to peers.
-        self._core.tables.end_initial_sync()
+        self._core.confirmation.end_sync()
         self._core.limits.set_gate(self._admit)
         self._core.timers.hold()
 

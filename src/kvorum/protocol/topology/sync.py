@@ -70,7 +70,7 @@ class TopologySync:
     def __init__(self, core: Core) -> None:
         self._core = core
         # The newest epoch that each member has reported.
-        self.epochs: dict[int, int] = {}
+        self.epochs = core.confirmation.epochs
         # The newest known topology. ``Reconfiguration`` applies it, unless applying it requires a
         # restart.
         self.newest = core.ring.topology

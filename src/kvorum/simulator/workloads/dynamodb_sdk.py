@@ -89,13 +89,6 @@ class Sdk(CoroutineClient):
         self._check_promptness(query, target, began, is_ok)
         document = msgspec.json.decode(answer.body or b"{}")  # TagResource returns no body.
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
-        if name == "ResourceNotFoundException":
-            # Two machines with empty disks can tell each other that there are no tables.
-            world, empty = self._world, _empty_disks(self._world)
-            if self._world.exemptions.use(
-                Exemption.EMPTY_CATALOG.when(target in empty and world.servers.count(empty) > 1)
-            ):
-                name = "ServiceUnavailable"
         return name, document
 
     def _is_excused(self, query: DynamoQuery, answer: DynamoAnswer) -> bool:
@@ -132,16 +125,6 @@ class Sdk(CoroutineClient):
 
 def _size(batch: dict[str, Any]) -> int:
     return sum(len(part["Keys"] if isinstance(part, dict) else part) for part in batch.values())
-
-
-def _empty_disks(world: World) -> list[int]:
-    """Return the members that have joined or have lost their disks."""
-    machines = world.all_machines.values()
-    return [
-        one.member
-        for one in machines
-        if one.member > world.plan.members or world.ledger.losses(one)
-    ]
 
 
 def key_schema(*names: str) -> list[dict[str, str]]:

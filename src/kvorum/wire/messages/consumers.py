@@ -81,6 +81,7 @@ class ConsumerAnswer(ClientAnswer, tag=193):
     consumers: list[ConsumerEntry]
     wall: int  # The node's wall clock in microseconds.
     max_clock_skew: int  # The node's bound on clock skew in microseconds.
+    is_unconfirmed: bool = False  # In a list: the node has a new disk, and may lack consumers.
 
 
 class CandidatesQuery(LongPoll, tag=194):

@@ -163,6 +163,7 @@ class PushPullResponse(GossipMessage, tag=46):
     # The newest topology as a list of changes, if the requester can apply such a list to its own
     # topology.
     change: TopologyDelta | PromotionDelta | None = None
+    is_blank: bool = False  # The sender has a new disk, and may lack tables (``confirmation.py``).
 
 
 class TopologyPush(GossipMessage, tag=47):

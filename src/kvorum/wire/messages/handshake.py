@@ -137,6 +137,8 @@ class Welcome(Message, tag=2):
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
     put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.
     layout: str = "ring"  # The ``Layout`` of the node's records, which a new member adopts.
+    is_blank: bool = False  # The node has a new disk, and may lack tables (``confirmation.py``).
+    timed_terms: bool = False  # The node can lead in timed Raft terms (``raft/terms.py``).
 
 
 class Reject(Message, tag=3):

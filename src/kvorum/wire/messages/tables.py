@@ -43,7 +43,7 @@ class TablesUpdate(Message, tag=12):
 
 
 class TablesUpdated(Message, tag=13):
-    """Confirms that a ``TablesUpdate`` and all earlier ones are merged and written to the WAL."""
+    """Confirms that a ``TablesUpdate`` and all earlier ones are merged, and changes are synced."""
 
     tables_path = ("rivals",)
 
@@ -84,6 +84,8 @@ class TableAnswer(ClientAnswer, tag=25):
     # counted once, regardless of the replication factor.
     sizes: list[tuple[bytes, int, int]] = []
     about: bool = True  # The sizes are estimates.
+    # In a list of all tables: the node may have missed creations and drops.
+    is_unconfirmed: bool = False
 
 
 class TableSpec(ChangeRequest):

@@ -45,3 +45,4 @@ class UserAnswer(ClientAnswer, tag=132):
     # A fingerprint of the secret from which user keys are derived. It is sent only if
     # ``is_everything`` is set, and is empty without TLS.
     secret_id: str = ""
+    is_unconfirmed: bool = False  # In a list: the node has a new disk, and may lack users.

@@ -31,7 +31,7 @@ def new_cluster(monkeypatch):
             connect_commands_to(cluster, monkeypatch)
             for name in "abc" if secret else "":
                 node = cluster._machine(name).process.node
-                accounts = Accounts(node.tables, secret, b"")
+                accounts = Accounts(node.tables, node.confirmation, secret, b"")
                 for kind in (UserList, UserChange):
                     node.request_handlers[kind] = node.request_handlers[kind]._replace(
                         handle=accounts.on_request

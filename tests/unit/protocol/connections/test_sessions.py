@@ -571,7 +571,7 @@ def test_node_without_the_user_list_rejects_genuine_keys_only_temporarily() -> N
     sessions.access = Access(harness.node, (b"secret",), is_required=True)
     tables = harness.node.tables
     tables.learn([], [AclRegister("old", "", 1, 2, 2)])
-    tables.end_initial_sync()  # The wait for the other members has timed out.
+    harness.node.confirmation.end_sync()  # The wait for the other members has timed out.
 
     def rejection(user: str, secret: bytes = b"secret") -> str:
         connection, key = FakeConnection(), key_of(secret, *parse_key_name(user))
@@ -583,7 +583,11 @@ def test_node_without_the_user_list_rejects_genuine_keys_only_temporarily() -> N
 
     assert rejection("shop.1") == rejection("old.3") == "busy"
     assert rejection("shop.1", b"forged") == rejection("old.1") == "login"
-    tables.on_synced_with(2)
+    harness.env.now += 1
+    for member in harness.others:
+        assert rejection("shop.1") == "busy", "this member may have issued the key"
+        tables.on_version(member, tables.version)
+    assert rejection("shop.2") == "busy", "the confirmations are older than this key"
     assert rejection("shop.1") == "login"
 
 
@@ -619,7 +623,7 @@ def test_newly_started_node_defers_logins_until_it_has_synced_users() -> None:
     harness.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1), AclRegister("shop", "*", 1)])
     for member in (2, 2, 3):
         assert not deferred
-        harness.node.tables.on_synced_with(member)
+        harness.node.confirmation.on_synced_with(member)
     assert deferred == [connections["shop.1"]]
     connections["shop.1"].session.handle_frames([])
     welcome, *refused = connections["shop.1"].take()

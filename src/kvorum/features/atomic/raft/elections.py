@@ -274,7 +274,7 @@ class Elections:
         partition = request.partition
         if (
             request.epoch != groups.epoch_of(partition)
-            or not groups.has_handshake(member)
+            or member not in self._core.confirmation.met
             or not groups.primary_region.owns(partition)
         ):
             return

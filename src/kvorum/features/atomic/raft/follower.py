@@ -41,7 +41,7 @@ class RaftFollower:
         term, prev_index, prev_term, commit_index, min_match_index, flags, entries = (
             decode_append_entries(body)
         )
-        if not groups.has_handshake(leader_of_term(term)):
+        if leader_of_term(term) not in self._core.confirmation.met:
             return LATER, b""
         log = groups.open_to_follow(partition)
         if log is None:

@@ -247,7 +247,7 @@ class RaftGroups:
         return (
             self.conditions.find(REPORT) is None
             and not self.primary_region.is_moving
-            and (member == self.me or self.has_handshake(member))
+            and (member == self.me or member in self._core.confirmation.met)
         )
 
     def is_reliable(self, partition: int) -> bool:
@@ -306,14 +306,6 @@ class RaftGroups:
             self.replaced_records.add(log.partition, key)
 
     # Voting and non-voting replicas.
-
-    def has_handshake(self, member: int) -> bool:
-        """Return whether this process has completed a handshake with a member.
-
-        In the handshake, the member reports the last startup of this node that it knows of. This
-        node needs that report to detect that its own disk was rolled back to an older state.
-        """
-        return member in self._core.peer_features.volatile
 
     def _is_unreadable(self, partition: int) -> bool:
         log = self.logs.get(partition)

@@ -56,7 +56,7 @@ def test_records_of_several_entries_are_read_together(
     monkeypatch: pytest.MonkeyPatch, is_prefetched: bool
 ) -> None:
     harness, groups, disk = restarted()
-    harness.connect().node.peer_features.volatile |= dict.fromkeys(harness.others, False)
+    harness.connect().node.confirmation.met |= dict.fromkeys(harness.others, False)
     keys = [harness.key(b"alice") + sort_key for sort_key in (b"1", b"2", b"3")]
     stored = encode_stored_record(NO_LOCAL_DOT, b"alice", lww_record(value(dot(1, 1))))
     entries = [encode_entry(TERM, harness.env.wall, records=[(key, stored)]) for key in keys]

@@ -42,7 +42,7 @@ def node(member: int, topology: Topology) -> tuple[OneNode, RaftLog]:
     harness = OneNode(member, topology=INITIAL_TOPOLOGY).connect()
     harness.learn(topology, teller=5)
     harness.node.catch_up.on_synced(6 if member in EU else 5, [PARTITION], whole=[PARTITION])
-    harness.node.peer_features.volatile |= dict.fromkeys((*EU, *US), False)
+    harness.node.confirmation.met |= dict.fromkeys((*EU, *US), False)
     return harness, harness.node.feature(AtomicTables).groups.open(PARTITION)
 
 

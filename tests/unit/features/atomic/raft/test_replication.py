@@ -43,7 +43,7 @@ HOUR_US = 3_600_000_000
 
 def follower(owners: int = 3) -> tuple[OneNode, RaftLog]:
     harness = OneNode(count=owners, n=owners).connect()
-    harness.node.peer_features.volatile |= dict.fromkeys(harness.others, False)
+    harness.node.confirmation.met |= dict.fromkeys(harness.others, False)
     return harness, harness.node.feature(AtomicTables).groups.open(PARTITION)
 
 
@@ -108,7 +108,7 @@ def test_leader_rejects_entries_from_another_leader_of_the_same_term() -> None:
     harness, log = follower()
     groups = harness.node.feature(AtomicTables).groups
     win_election(harness, log)
-    groups._core.peer_features.volatile[harness.node.me] = False
+    groups._core.confirmation.met[harness.node.me] = False
     last_entry = log.entry_at(log.last_index)
     body = encode_append_entries(log.term, log.last_index - 1, 0, 0, 0, 0, [encode_entry(1, 1)])
     response = harness.node.feature(AtomicTables).follower.on_append_entries(
@@ -258,7 +258,7 @@ def test_replica_cannot_vote_until_its_damaged_last_entry_is_resent() -> None:
     harness, _ = follower()
     receive_entries(harness, IN_SYNC, 2)
     harness.damage(log_key(PARTITION, 2))
-    harness.restart().node.peer_features.volatile |= {2: False, 3: False}
+    harness.restart().node.confirmation.met |= {2: False, 3: False}
     log = harness.node.feature(AtomicTables).groups.open(PARTITION)
     receive_entries(harness, 0, 1)
     assert not log.is_voting
@@ -614,7 +614,7 @@ def test_replica_with_unreadable_log_neither_campaigns_nor_accepts_entries(
         harness.node.feature(AtomicTables).elections.campaign(log)
         assert not groups.leaders
         assert log.leadership is None
-        groups._core.peer_features.volatile[harness.node.me] = False
+        groups._core.confirmation.met[harness.node.me] = False
         body = encode_append_entries(make_generation(9, harness.node.me), 0, 0, 0, 0, IN_SYNC, [])
         assert (
             harness.node.feature(AtomicTables).follower.on_append_entries(
