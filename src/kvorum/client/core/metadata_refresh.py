@@ -19,7 +19,7 @@ from kvorum.client.ops.control_requests import (
     make_topology_request,
 )
 from kvorum.client.ops.requests import Put, Request
-from kvorum.errors import QuorumNotMet, UnknownTable
+from kvorum.errors import KvorumError, QuorumNotMet, UnknownTable
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
@@ -48,6 +48,7 @@ class TableNames:
         self._atomic = session.routes.atomic  # The ids of the known atomic tables.
         self._lww: dict[bytes, None] = {}  # The ids of the known last-write-wins tables.
         self._waiting: dict[str, list[Request[Any]]] = {}
+        self._lookups: dict[str, Request[Any]] = {}  # The open lookups, by table name.
 
     def resolve(self, request: Request[Any]) -> bool:
         """Set a request's table id. Returns False if the request must wait for a lookup."""
@@ -96,7 +97,7 @@ class TableNames:
             waiting.append(request)
             return
         self._waiting[request.table] = [request]
-        lookup = make_table_request(request.table)
+        lookup = self._lookups[request.table] = make_table_request(request.table)
         lookup.own_failures().tried = list(request.failures.tried)
         lookup.on_done = partial(self._on_lookup_done, request.table, lookup)
         self._session.submit(lookup)
@@ -104,6 +105,7 @@ class TableNames:
     def _on_lookup_done(self, name: str, lookup: ControlRequest[TableAnswer]) -> None:
         """Dispatch or fail the requests that were waiting for this table's id."""
         waiting = self._waiting.pop(name, [])
+        self._lookups.pop(name, None)
         error = lookup.error
         if error is None and name not in self.ids:
             error = UnknownTable(f"there is no table {name!r}")
@@ -114,6 +116,13 @@ class TableNames:
                 self._session.dispatch(request)
             else:
                 self._session.fail_request(request, error)
+
+    def refusal_for(self, request: Request[Any]) -> KvorumError | None:
+        """Return the last refusal of the lookup for which a request is waiting, if any."""
+        lookup = None if request.table_id else self._lookups.get(request.table)
+        refusal = None if lookup is None else lookup.failures.refusal
+        # An open lookup has yet to confirm that a table does not exist.
+        return None if isinstance(refusal, UnknownTable) else refusal
 
     def forget_waiting(self) -> None:
         """Abandon all table id lookups. Waiting requests start new lookups when they are resent."""

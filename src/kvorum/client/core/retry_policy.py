@@ -3,6 +3,8 @@
 - A request that a node has shed has written nothing. It is resent with backoff until its timeout.
 - A request that a node cannot serve moves to another node. If none serves it, but one has only just
   started, the request begins again after a pause, until its timeout.
+- A read fails once all connected nodes have said that they lack a quorum, even if each refusal
+  arrives after the read has moved on.
 - A repeatable request also moves if its response is overdue or its outcome is unknown. A put first
   waits until the abandoned attempt has expired (``wire/put_deadlines.py``).
 - Any other put with an unknown outcome is resent only to the same process of the same node, which
@@ -86,6 +88,12 @@ def is_starting(code: int, text: str) -> bool:
     )
 
 
+def lacks_quorum(code: int, text: str) -> bool:
+    """Return whether a node has refused a request because other nodes are unreachable."""
+    # Text as a code: a node that has only run out of time may be waiting for an election.
+    return code == QUORUM_NOT_MET and " in time" not in text
+
+
 def attempt_lifetime(put: Put[Any], connection: NodeConnection, now: int) -> int:
     """Return how many microseconds a node gets to start the next attempt of a put."""
     upload_us = connection.upload.allowed_us(connection.upload.backlog + len(put.value))
@@ -133,6 +141,16 @@ class RetryPolicy:
         if request.may_resend(now, connection.retry_window):
             return Action.RESEND, at
         return Action.FAIL, now
+
+    def is_refused_by_all(self, read: Request[Any]) -> bool:
+        """Return whether no connected node is left that might serve a read."""
+        failures = read.failures
+        for other in self._routes.candidates(read):
+            is_asked = other is read.connection or other in failures.timed_out
+            is_eligible = is_asked or other.member not in self._routes.remote_members
+            if other.ready and is_eligible and other not in failures.without_quorum:
+                return False
+        return True
 
     def _must_queue(self, request: Request[Any], now: int) -> bool:
         """Return whether a get or put has no alternative to waiting for a busy node."""

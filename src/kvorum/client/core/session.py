@@ -37,6 +37,7 @@ from kvorum.client.core.retry_policy import (
     Setback,
     attempt_lifetime,
     is_starting,
+    lacks_quorum,
     setback_of,
 )
 from kvorum.client.core.send_window import SendWindow
@@ -667,7 +668,10 @@ class ClientSession(PendingRequests):
         is_late: bool,
     ) -> None:
         """Handle the failure of the current attempt or, if ``is_late``, of an earlier one."""
-        code = message.code if isinstance(message, ControlRefused) else failure_code(payload)
+        if isinstance(message, ControlRefused):
+            code, text = message.code, message.text
+        else:
+            code, text = decode_failure(payload)
         if code == EXPIRED and isinstance(request, Put):
             sent_at = request.first_sent_at if is_late else request.sent_at
             connection.latency.observe(self.io.now - max(sent_at, request.submitted_at))
@@ -681,15 +685,41 @@ class ClientSession(PendingRequests):
         elif code == INTERNAL_ERROR:
             request.in_doubt |= is_late  # Another node may still apply the request.
             self._on_internal_error(request, payload, message)
+        elif not request.is_write and self._ends_read(request, connection, code, text):
+            self.fail_request(request, error_of(code, text))
         elif not is_late or request.is_only_with(connection):
             self._on_failure(request, connection, payload, message)
         elif isinstance(message, ControlRefused):
             self._on_late_refusal(request, message)
         elif payload[0] == REFUSED:
-            request.own_failures().late_refusal = decode_failure(payload)[1]
+            request.own_failures().late_refusal = text
             request.own_failures().shed += code == EXPIRED
             if isinstance(request, Put) and request.retries_by_default:
                 self._on_abandoned_attempt_refused(request, connection, code)
+
+    def _ends_read(
+        self, read: Request[Any], connection: NodeConnection, code: int, text: str
+    ) -> bool:
+        """Record a refusal, and return whether further attempts of the read cannot help.
+
+        A node waits for its peers for longer than the client waits for the node. Without this
+        check, a read would therefore move from node to node until its timeout.
+        """
+        failures, now = read.own_failures(), self.io.now
+        if code == QUORUM_NOT_MET:
+            failures.refusal = error_of(code, text)
+        if not lacks_quorum(code, text):
+            failures.without_quorum.discard(connection)
+            return False
+        failures.without_quorum.add(connection)
+        if not self._policy.is_refused_by_all(read):
+            return False
+        if not failures.give_up_at:
+            # A node to which this client has no connection yet may have a quorum.
+            failures.give_up_at = now + FAILOVER_WAIT_US
+            self.routes.want_untried(read, now)
+            self._open_wanted()
+        return now >= failures.give_up_at
 
     def _on_abandoned_attempt_refused(
         self, put: Put[Any], connection: NodeConnection, code: int
@@ -1014,6 +1044,9 @@ class ClientSession(PendingRequests):
         if request.state is State.QUEUED or request.state is State.AWAITING_LINK:
             self.fail_request(request, Overloaded(NOT_SENT_IN_TIME))
             return
+        if (lookup_refusal := self.tables.refusal_for(request)) is not None:
+            self.fail_request(request, lookup_refusal)
+            return
         connection = request.connection
         seconds = (request.deadline - request.submitted_at) // 1000 / 1000
         if connection is not None and self._transfers.is_advancing(
@@ -1026,11 +1059,13 @@ class ClientSession(PendingRequests):
         elif connection is not None:
             self._note_timeout(request, connection, self.io.now)
             text = f"no answer from {connection.address} within {seconds:g} s"
-            if request.failures.late_refusal and not request.is_write:
-                # Report the last refusal that arrived late, and do not blame the last node that was
-                # tried. If nodes take longer to refuse than the client waits for each node, every
-                # refusal arrives after the client has moved on.
-                text = f"not served within {seconds:g} s: {request.failures.late_refusal}"
+            failures = request.failures
+            reason = failures.doubt_reason or failures.late_refusal or str(failures.refusal or "")
+            has_responded = connection.last_received_at > request.submitted_at
+            if reason and (has_responded or not request.is_write):
+                # Report what a node has said, and do not blame the last node that was tried, which
+                # may have had only a moment to respond.
+                text = f"not served within {seconds:g} s: {reason}"
         elif request.state is State.BLOCKED:
             text = f"an earlier write of the same key was not answered within {seconds:g} s"
         else:

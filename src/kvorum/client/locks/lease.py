@@ -14,7 +14,7 @@ from kvorum.client.arguments import BYTES, PutOptions, absent_context
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored, live_versions
-from kvorum.client.runtime.call_deadline import UNLIMITED_US, CallDeadline
+from kvorum.client.runtime.call_deadline import OUTAGE_AFTER_US, UNLIMITED_US, CallDeadline
 from kvorum.durations import LOCK_EXPIRY_MARGIN, LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -23,6 +23,7 @@ from kvorum.errors import (
     Conflict,
     KvorumError,
     LockLost,
+    NoNodeReachable,
     QuorumNotMet,
     UnknownTable,
 )
@@ -183,12 +184,19 @@ class Lease:
     def _acquire_with_retries(self, deadline: CallDeadline) -> bool:
         runtime = self._runtime
         backoff = Backoff(longest_us=LEASE_PAUSE_MAX_US, random_below=runtime.random_below)
+        refusal: QuorumNotMet | None = None
         while True:
+            began = runtime.now()
             try:
                 return self._acquire(deadline)
             except ACQUIRE_RETRIES_ON as error:
                 if not (left_us := deadline.wait_left_us()):
+                    # The last attempt may have been too short for a healthy node to refuse it.
+                    is_short = runtime.now() - began < OUTAGE_AFTER_US
+                    if refusal is not None and is_short and isinstance(error, NoNodeReachable):
+                        raise refusal from None
                     raise
+                refusal = error if isinstance(error, QuorumNotMet) else None
                 if not backoff.is_retrying:
                     logger.warning("cannot acquire the lock %r, retrying: %s", self.key, error)
                 runtime.idle(backoff.next_pause_us(error, at_most_us=left_us))

@@ -119,8 +119,9 @@ class FailedAttempts:
     """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
-        "doubt_reason", "late_refusal", "met_starting_node", "numbers", "out_of_order", "refusal",
-        "refused_at", "shed", "timed_out", "tried", "unanswered",
+        "doubt_reason", "give_up_at", "late_refusal", "met_starting_node", "numbers",
+        "out_of_order", "refusal", "refused_at", "shed", "timed_out", "tried", "unanswered",
+        "without_quorum",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -138,6 +139,10 @@ class FailedAttempts:
         # The reason in the last refusal that arrived after the request had moved to another node.
         self.late_refusal = ""
         self.met_starting_node = False  # Whether a node in ``tried`` had only just started.
+        # The nodes whose last response to a read was that they reach too few other nodes.
+        self.without_quorum: set[NodeConnection] = set()
+        # Once these are all connected nodes: the time from which another refusal ends the read.
+        self.give_up_at = 0
 
 
 # Shared by all requests without a failed attempt, and never changed.

@@ -1,6 +1,8 @@
 """Unresponsive nodes: when the session tries another node, and how it handles late responses."""
 
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -21,6 +23,7 @@ from kvorum.errors import (
     QuorumNotMet,
     UnknownTable,
 )
+from kvorum.features.atomic.requests import MAJORITY_TIMED_OUT
 from kvorum.wire.messages import (
     ControlRefused,
     ExplainAnswer,
@@ -63,6 +66,52 @@ def test_late_refusal_is_reported_if_no_other_node_is_reachable() -> None:
     world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
     assert not get.done
     world.refuse_request(1, late.number, QUORUM_NOT_MET)
+    assert isinstance(error_of(get), QuorumNotMet)
+
+
+def refuse_late(world: ScriptedIoAdapter, texts: dict[int, str], duration_us: int) -> None:
+    """Let members refuse all gets and lookups, but only after the client has moved on."""
+    step_us = RETRY_ATTEMPT_TIMEOUT_US // 2
+    due: defaultdict[int, list[Callable[[], None]]] = defaultdict(list)
+    for step in range(duration_us // step_us):
+        later = due[step + 5]
+        for member in (1, 2, 3):
+            text = texts.get(member)
+            for get in world.asked(member):
+                if text:
+                    refusal = ControlRefused(get.number, QUORUM_NOT_MET, text)
+                    later.append(partial(world.reply, member, refusal))
+            for query in world.questions(member):
+                if text and isinstance(query, TableQuery) and query.name == "carts":
+                    refusal = ControlRefused(query.request, QUORUM_NOT_MET, text)
+                    later.append(partial(world.reply, member, refusal))
+                else:
+                    world.reply(member, TableAnswer(query.request, []))
+        for respond in due[step]:
+            respond()
+        world.pass_time(step_us)
+
+
+@pytest.mark.parametrize("table", ["default", "carts"])
+def test_read_fails_early_if_all_nodes_refuse_it_late(world: ScriptedIoAdapter, table: str) -> None:
+    get = world.get("alice", table)
+    refuse_late(world, dict.fromkeys((1, 2, 3), "d is unreachable"), 2 * SECOND)
+    assert isinstance(error_of(get), QuorumNotMet)
+
+
+def test_read_waits_for_the_node_that_has_not_refused_it(world: ScriptedIoAdapter) -> None:
+    get = world.get()
+    refuse_late(world, dict.fromkeys((1, 2), "d is unreachable"), 2 * SECOND)
+    assert not get.done
+
+
+@pytest.mark.parametrize("table", ["default", "carts"])
+def test_read_is_retried_while_nodes_only_time_out(world: ScriptedIoAdapter, table: str) -> None:
+    """The nodes may be waiting for an election. At its timeout, the read reports their refusal."""
+    get = world.get("alice", table)
+    refuse_late(world, dict.fromkeys((1, 2, 3), MAJORITY_TIMED_OUT), 2 * SECOND)
+    assert not get.done
+    world.pass_time(get.deadline - world.now)
     assert isinstance(error_of(get), QuorumNotMet)
 
 
