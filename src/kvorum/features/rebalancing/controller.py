@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP, QUERY_TIMEOUT
 from kvorum.errors import QUORUM_NOT_MET, BadRequest, QuorumNotMet, Refused
+from kvorum.features.rebalancing.fork_rule import lost_or_moved
 from kvorum.features.rebalancing.member_changes import (
     JoinChange,
     MemberUpdate,
@@ -321,9 +322,6 @@ class RebalanceController:
         voters and not just a majority. The second topology is therefore proposed as soon as all
         voters are connected, before one of them can die. It also waits for nodes on enough
         machines, so that its own voters are spread from the start.
-
-        Voters that share one machine also wait for a second machine to confirm the epoch. They may
-        have new disks, and would otherwise fork a topology that they had chosen before.
         """
         if self.planner != self._core.me:
             return False
@@ -332,9 +330,7 @@ class RebalanceController:
         if not self._replace_after_us or not all(voter in self.reports for voter in self.voters):
             return False
         ring = self._core.ring
-        confirming = [one for one, report in self.reports.items() if report.epoch == ring.epoch]
-        needed = min(2, ring.machines.count(ring.member_ids))
-        if ring.machines.count(self.voters) == 1 and ring.machines.count(confirming) < needed:
+        if self.paxos.awaited() or ring.machines.count(self.reports) < min(2, ring.machines.total):
             return False
         members = ring.view.members
         machine_of = failure_domains(members)
@@ -486,37 +482,14 @@ class RebalanceController:
                     text = f"the change may still take effect, although {error}"
                     edit.finish(unknown_frame(edit.request.request, text, QUORUM_NOT_MET))
                 continue
-            if self._awaited_peer(edit) is None:
+            edit.awaited = self.paxos.awaited(lost_or_moved(topology, successor))
+            if not edit.awaited:
                 self.paxos.propose(successor, edit)
                 return
         if self.edited_file.moved:
             moved = self.edited_file.successor()
             if moved is not None:
                 self.paxos.propose(moved)
-
-    def _awaited_peer(self, edit: RequestedChange[Any]) -> str | None:
-        """Return the name of a node whose machine must confirm the topology before a change.
-
-        One of two machines can have all initial voters. With new disks, it starts from the initial
-        topology, and only the other machine knows whether that already has a successor. A change
-        that declares a node there lost, or that corrects its address, cannot wait for it.
-        """
-        core, request = self._core, edit.request
-        topology, machines = core.ring.topology, core.ring.machines
-        # With more machines or regions, the voters themselves wait (``paxos.py``).
-        if is_agreed(topology) or machines.total != 2 or len(topology.regions) > 1:
-            return None
-        peers = [one for one in topology.members if machines.are_apart(one.id, core.me)]
-        cannot_wait = (
-            isinstance(request, MemberChange)
-            and any(peer.name == request.name for peer in peers)
-            and (request.action == "lose" or bool(request.host))
-        )
-        epochs, epoch = core.topology_sync.epochs, topology.epoch
-        is_safe = any(
-            peer.id in self.voters or epochs.get(peer.id, epoch + 1) <= epoch for peer in peers
-        )
-        return None if cannot_wait or is_safe else peers[0].name
 
     def _check_edit(self, edit: RequestedChange[Any]) -> None:
         """Raise ``Refused`` if a change has timed out or cannot be proposed."""
@@ -530,12 +503,14 @@ class RebalanceController:
                 "of them is running. If most of their disks have been lost or replaced, use "
                 "`kvorum topology recover`"
             )
-            if peer := self._awaited_peer(edit):
+            if edit.awaited:
+                peer = edit.awaited[0]
                 text = (
-                    f"the change was not made, because {peer} does not respond and may have a "
-                    f"newer topology. Start {peer} and try again. If its data is lost, use "
-                    f"`kvorum remove {peer} --lost`"
+                    f"the change was not made, because {peer.name} does not respond and may have a "
+                    f"newer topology. Start {peer.name} and try again"
                 )
+                if not self.paxos.awaited(gone=[peer.id]):
+                    text += f". If its data is lost, use `kvorum remove {peer.name} --lost`"
             # The type of the error depends on who made the request. A joining node gets
             # ``QuorumNotMet``, after which it retries automatically. An operator gets
             # ``BadRequest``, which is shown at once.

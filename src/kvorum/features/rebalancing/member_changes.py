@@ -50,6 +50,8 @@ class RequestedChange(Proposal, ABC, Generic[W]):
         self.client = client
         self.request = request
         self.began_at = now
+        # The members for whose confirmation the change last had to wait (``fork_rule.py``).
+        self.awaited: list[Member] = []
 
     def is_applied(self, topology: Topology) -> bool:
         """Return whether the topology already contains the change. The default is False."""

@@ -8,22 +8,25 @@ other topology can succeed the current one. See Lamport, "Paxos Made Simple", 20
 A voter syncs its state to disk before it responds. Its vote is bound to the topology that is being
 succeeded, by epoch and hash, and to the disk that this topology names for the voter. A new disk
 knows nothing of earlier votes, so its node may vote again only after a topology names that disk.
-The initial topology names no disks, and therefore needs the acceptance of all its voters.
+The initial topology names no disks, and therefore needs the acceptance of all its voters, and
+the confirmations that ``fork_rule.py`` describes.
 
 A voter that refills itself passes its state on to its new files (``protocol/health/repair.py``).
 Otherwise the refill of the only voter of two nodes would block all membership changes.
 """
 
+from collections.abc import Collection
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from kvorum.durations import BALLOT_TIMEOUT, LONE_VOTER_STARTUP, VOTER_STARTUP
-from kvorum.features.rebalancing.transitions import VOTERS, choose_voters, transition_error
-from kvorum.model.cluster.machines import failure_domains
+from kvorum.features.rebalancing.fork_rule import awaited_members
+from kvorum.features.rebalancing.transitions import choose_voters, transition_error
 from kvorum.model.cluster.topology import (
     VOLATILE,
+    Member,
     Topology,
     TopologyInvalid,
     decode_topology,
@@ -34,7 +37,6 @@ from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_VOTE
 from kvorum.protocol.actions import CHOOSE_TOPOLOGY
 from kvorum.protocol.core import Core
-from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.timers import Timer
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.damage_report import RepairStage, Votes
@@ -231,7 +233,8 @@ class TopologyPaxos:
             self._has_all_votes
             and not (self._is_forked and core.ring.topology.previous)
             and (core.env.now >= self._votes_from or self._has_heard_all)
-            and (is_agreed(core.ring.topology) or self._has_heard_distant_members)
+            # A ``Prepare`` does not name the change, so the proposer checks the rule's exception.
+            and not self.awaited(gone=core.ring.member_ids)
             and core.conditions.find(CHOOSE_TOPOLOGY) is None
         )
 
@@ -267,57 +270,18 @@ class TopologyPaxos:
     @property
     def _has_heard_all(self) -> bool:
         """Whether every other member has confirmed that it knows no newer topology."""
+        members = self._core.ring.member_ids
+        return len(members) > 1 and self._confirming().issuperset(members)
+
+    def _confirming(self) -> set[int]:
+        """Return this node, and the members that have reported no newer topology than it has."""
         core = self._core
-        epochs, present = core.topology_sync.epochs, core.ring.epoch
-        others = [member for member in core.ring.member_ids if member != core.me]
-        return bool(others) and all(
-            member in epochs and epochs[member] <= present for member in others
-        )
-
-    @property
-    def _has_heard_distant_members(self) -> bool:
-        """Whether nodes that would survive the voters' disks know no newer topology."""
-        return self._has_heard_regions and self._has_heard_another_machine
-
-    @property
-    def _has_heard_another_machine(self) -> bool:
-        """Whether the voters span machines, or another machine knows no newer topology.
-
-        The voters of an initial topology can all be on one machine. If its disks were replaced and
-        it is cut off, they would otherwise choose a second successor. With only two machines, the
-        proposer waits instead (``controller.py``), so that the other can still be declared lost.
-        """
-        core = self._core
-        machine_of = failure_domains(core.ring.topology.members)
-        own = machine_of[core.me]
-        beside = [voter for voter in self.voters if machine_of[voter] == own]
-        if len(beside) < VOTERS or len(set(machine_of.values())) < VOTERS:
-            return True
         epochs = core.topology_sync.epochs
-        return any(
-            machine != own and epochs.get(member, core.ring.epoch + 1) <= core.ring.epoch
-            for member, machine in machine_of.items()
-        )
+        return {core.me} | {member for member in epochs if epochs[member] <= core.ring.epoch}
 
-    @property
-    def _has_heard_regions(self) -> bool:
-        """Whether a member of each other region has confirmed that it knows no newer topology.
-
-        If all disks of this region were replaced, only another region can know a newer topology.
-        This check has no timeout, because a network partition between regions may last for a long
-        time.
-        """
-        core = self._core
-        epochs, present = core.topology_sync.epochs, core.ring.epoch
-        return all(
-            any(
-                epochs.get(member.id, present + 1) <= present
-                for member in core.ring.topology.members
-                if member.region == region
-            )
-            for region in core.ring.topology.regions
-            if region != core.ring.region
-        )
+    def awaited(self, gone: Collection[int] = ()) -> list[Member]:
+        """Return members of which one must confirm the topology first (``fork_rule.py``)."""
+        return awaited_members(self._core.ring.topology, self.voters, self._confirming(), gone)
 
     def vote_if_possible(self) -> None:
         """Respond to a postponed ``Prepare``, so that its proposer need not wait for a timeout."""
