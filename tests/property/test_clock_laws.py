@@ -3,7 +3,12 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.records.hybrid_clock import HybridClock, median_offset
+from kvorum.model.records.hybrid_clock import (
+    LEASE_SPAN_US,
+    HybridClock,
+    floor_after_crash,
+    median_offset,
+)
 
 wall_times = st.integers(0, 1_000)
 
@@ -46,3 +51,13 @@ def test_median_offset_has_at_most_half_of_the_offsets_on_each_side(offsets: lis
     median = median_offset(offsets)
     assert 2 * sum(offset < median for offset in offsets) <= len(offsets)
     assert 2 * sum(offset > median for offset in offsets) <= len(offsets)
+
+
+@given(st.integers(-3 * LEASE_SPAN_US, 3 * LEASE_SPAN_US), st.integers(1, 2 * LEASE_SPAN_US))
+def test_clock_accepts_its_earlier_timestamps_after_a_crash(elapsed: int, skew: int) -> None:
+    renewed_at = 100 * LEASE_SPAN_US
+    lease, wall = HybridClock(0, skew).needs_lease(renewed_at), renewed_at + elapsed
+    clock = HybridClock(floor_after_crash(lease, wall, skew), skew)
+    assert lease <= clock.last or not clock.is_ahead(lease, wall + clock.lease_span)
+    if elapsed > 0:
+        assert clock.tick(wall) == wall

@@ -26,9 +26,8 @@ nodes of a machine share a clock, so each other machine counts once, and this no
 not count at all. They would otherwise confirm a wrong clock as soon as their machine starts.
 
 The **lease** is an upper bound, stored on disk, for the timestamps that the hybrid clock may issue.
-After a restart the clock begins above the lease, so it never repeats a timestamp, even after a
-crash. An idle node lets the lease lapse, so that it need not write to its disk. The next put that
-needs a timestamp then waits for one sync.
+It tells a node after a crash how far its clock had come. An idle node lets the lease lapse, so that
+it need not write to its disk. The next put that needs a timestamp then waits for one sync.
 """
 
 from collections.abc import Callable
@@ -37,7 +36,7 @@ from typing import Final, NamedTuple
 
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_LEASE
-from kvorum.model.records.hybrid_clock import is_skewed, median_offset
+from kvorum.model.records.hybrid_clock import floor_after_crash, is_skewed, median_offset
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.timers import Timer
@@ -386,16 +385,16 @@ class PeerClocks:
         return ttl + self.latest_wall - self._env.wall
 
 
-def clock_floor(store: Store) -> int:
+def clock_floor(store: Store, wall: int, max_clock_skew: int) -> int:
     """Return the timestamp above which the hybrid clock must start.
 
-    After a clean shutdown this is the last issued timestamp. After a crash it is the lease, the
-    upper bound on timestamps that was stored on disk in advance.
+    After a clean shutdown this is the last issued timestamp. After a crash it follows from the
+    lease, the upper bound on timestamps that was stored on disk in advance.
     """
     if store.clean_start and store.last_clock:
         return store.last_clock
     lease = store.get(KEY_LEASE)
-    return int.from_bytes(lease, "big") if lease else 0
+    return floor_after_crash(int.from_bytes(lease, "big"), wall, max_clock_skew) if lease else 0
 
 
 class ClockLease:

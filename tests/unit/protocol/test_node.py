@@ -198,10 +198,21 @@ def test_put_is_refused_if_the_new_lease_does_not_reach_the_disk() -> None:
     assert isinstance(harness.client.outcome(), Refusal)
 
 
-def test_hybrid_clock_resumes_correctly_after_a_crash_and_after_a_clean_stop() -> None:
+def test_crashes_do_not_move_timestamps_ahead_of_a_correct_clock() -> None:
+    harness = with_lease()
+    for _ in range(3):
+        harness.restart(clean=False).connect()
+        harness.sync()
+        assert isinstance(put_to_lww_table(harness), Stored)
+        assert harness.env.wall <= harness.node.clock.last < harness.env.wall + 1_000
+
+
+def test_hybrid_clock_resumes_correctly_after_a_crash_and_after_a_clean_stop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     harness = with_lease()
     lease = lease_of(harness)
-    harness.env.wall -= 60_000_000
+    monkeypatch.setattr(recording, "WALL", WALL - 60_000_000)
     harness.sync()
     harness.restart(clean=False)
     assert harness.node.clock.last == lease

@@ -5,14 +5,13 @@ A timestamp is a single integer, in microseconds since the Unix epoch, computed 
 table settings. They are never used to determine causality. (Kulkarni et al., "Logical physical
 clocks", 2014, with the physical and logical parts folded into one number.)
 
-**The lease.** A write after a crash must not get an earlier timestamp than a write that was
-acknowledged before the crash. A node therefore issues timestamps only below a *lease*, an upper
-bound that is synced to disk before it is used. After a restart, the clock begins above the last
-lease on disk.
+**The lease.** A node issues timestamps only below a *lease*, an upper bound that is synced to disk
+before it is used. If the wall clock is far behind after a crash, the clock begins above that lease.
+Otherwise it follows the wall clock again (``floor_after_crash``).
 
-After such a restart, the clock is ahead of the wall clock and advances by only one per tick, so a
-short lease is enough. If every lease had the full span, a node that crashed several times in a row
-would soon be so far ahead that other nodes would reject its writes.
+A clock that is ahead of the wall clock advances by only one per tick, so a short lease is enough.
+If every lease had the full span, a node that crashed several times in a row would get further
+ahead each time.
 
 If the wall clock was temporarily hours ahead, the lease is that far ahead too. The lease is then
 lowered again, provided that no such timestamp was issued. Otherwise the node would use those future
@@ -44,7 +43,7 @@ class HybridClock:
         """Create a clock whose timestamps are all higher than ``floor``.
 
         After a clean shutdown, ``floor`` is the last timestamp that was issued. After a crash, it
-        is the upper bound (lease) that was saved on disk.
+        is the result of ``floor_after_crash``.
         """
         self.last = floor
         # The upper bound on timestamps. It starts at ``floor``, so the clock cannot issue a
@@ -99,6 +98,20 @@ class HybridClock:
         """
         if lease > self.lease:
             self.lease = lease
+
+
+def floor_after_crash(lease: int, wall: int, max_clock_skew: int) -> int:
+    """Return the timestamp above which a clock starts, given the lease that it had saved.
+
+    The lease is up to a span ahead of the true time. Starting there would let this node's writes
+    win against later writes of other nodes, so the clock starts at the time of the lease's renewal.
+    A write still gets a higher timestamp than the record and the context that it replaces.
+
+    That fails if the wall clock is so far behind that the node would refuse the timestamps of its
+    own records. The clock then starts above all of them.
+    """
+    renewed_at = max(lease - LEASE_SPAN_US, 0)
+    return lease if renewed_at > wall + max_clock_skew else renewed_at
 
 
 def median_offset(offsets: Sequence[int]) -> int:

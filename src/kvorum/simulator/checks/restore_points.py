@@ -150,15 +150,13 @@ class RestorePointChecker:
             if write.number in found or _may_be_absent(write, begun, found):
                 continue
             # With clock skew, an earlier write or delete can win too.
-            has_rival = bool(found) or any(one.is_delete or one.expires for one in begun)
-            clock_order = Exemption.CLOCK_ORDER.when(key.table == "lww" and has_rival)
-            if not (
-                self._world.exemptions.use(clock_order, key.label) or self._excuse(write, ended)
-            ):
+            rivals = [one for one in begun if one.number in found or one.is_delete or one.expires]
+            is_reordered = any(self._is_reordered(key, rival, write) for rival in rivals)
+            if not (is_reordered or self._excuse(write, ended)):
                 yield f"restore lacks: {write} is not among {sorted(found)}"
 
     def _is_reordered(self, key: Key, earlier: NumberedWrite, later: NumberedWrite) -> bool:
-        """Return whether a duplicate of a resent write may have won by its timestamp."""
+        """Return whether the difference between the clocks may have let an earlier write win."""
         order = self._world.history.order
         return key.table == "lww" and self._world.exemptions.use(
             order.of_clocks(earlier.acked_at, later.began_at), key.label

@@ -6,8 +6,7 @@ A write *precedes* another write of the same key if it was acknowledged before t
 - ``not replaced``: a client's ``set`` or delete has left a preceding write of that client in place.
 
 The first rule has one exception. A last-write-wins table orders writes by the nodes' clocks, so two
-writes must be further apart than those clocks. That includes the clock of a node that has crashed,
-which restarts up to ``LEASE_SPAN_US`` ahead.
+writes must be further apart than those clocks.
 
 The second rule holds if the read quorum intersects the earlier write's quorum, and no fault has
 destroyed or moved data. A write with ``retry=True`` is exempt, because its duplicate can remain as
@@ -15,20 +14,16 @@ a sibling.
 """
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from kvorum.client.results import Found, Stored
 from kvorum.model.records.causal_context import context_clock, context_dots
-from kvorum.model.records.hybrid_clock import LEASE_SPAN_US
 from kvorum.simulator.checks.key_history import REFUSED, Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.ledger import BUFFERED
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
-
-# Each restart can move a node's clock a little beyond its lease, so allow for more than one span.
-RESTART_LEAD_US: Final = 2 * LEASE_SPAN_US
 
 
 class WriteOrderChecker:
@@ -68,11 +63,7 @@ class WriteOrderChecker:
     def of_clocks(self, acked_at: int, sent_at: int) -> Exemption | None:
         """Return whether a write may have a higher timestamp than one that was sent later."""
         spread = self._world.expiry.clock_spread_us
-        since = sent_at - spread - RESTART_LEAD_US
-        restarts = [at for one in self._world.all_machines.values() for at in one.restarted_at]
-        return Exemption.CLOCK_ORDER.when(
-            sent_at - acked_at < spread or any(since <= at <= acked_at for at in restarts)
-        )
+        return Exemption.CLOCK_ORDER.when(sent_at - acked_at < spread)
 
     def _check_timestamps(self, earlier: Write, clock: int, later: Write) -> None:
         """Check a get that returned ``earlier``. It may be stale, but ``later`` must win."""

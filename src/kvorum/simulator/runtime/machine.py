@@ -23,7 +23,7 @@ from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place, places_of
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
-from kvorum.simulator.runtime.ledger import BUFFERED, Cause, Loss
+from kvorum.simulator.runtime.ledger import Cause, Loss
 from kvorum.simulator.runtime.process import Process
 from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
@@ -107,7 +107,6 @@ class Machine:
         # partition.
         self.released_in_epoch: dict[int, int] = {}
         self.started_at = -1
-        self.restarted_at: list[int] = []  # The times of all starts but the first.
         self.has_caught_up = False  # Whether the node has ever finished catching up.
         # Whether the node has reported lost changes before all members had first caught up.
         self.forgot_changes_early = False
@@ -265,7 +264,6 @@ class Machine:
             f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
         )
         self.started_at = world.schedule.now
-        self.restarted_at += [self.started_at] if world.ledger.losses(self, causes=BUFFERED) else []
         world.observer.on_start(self)
         try:
             self.process = process = Process(self, store, plan.config)
