@@ -4,6 +4,7 @@ import pytest
 
 import kvorum
 from kvorum.client.ops.control_requests import make_join_request
+from kvorum.features.rebalancing import paxos
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient
@@ -54,6 +55,15 @@ def test_membership_change_waits_for_the_peer(cluster, change, error):
     change(client)
     cluster.sleep(30)
     assert client.table("default").get("cart").value == b"book"
+
+
+@pytest.mark.pure
+def test_simulator_catches_a_voter_that_awaits_nobody(cluster, monkeypatch):
+    monkeypatch.setattr(paxos, "awaited_members", lambda *_: [])
+    set_weight(cluster.client())
+    failures = cluster._world.failures
+    assert any("forked" in failure for failure in failures)
+    failures.clear()
 
 
 def test_peer_that_never_started_can_be_declared_lost():

@@ -56,7 +56,6 @@ def test_api_model_names_only_existing_exemptions() -> None:
         (False, 60, {2}, {}),
         (False, 60, {1, 2}, {"duplicate_sibling": 1}),
         (True, 60, {2}, {}),
-        (True, 60, {1}, {"clock_order": 1}),
     ],
 )
 def test_api_model_counts_an_exemption_only_if_a_read_needs_it(is_lww, read_at, values, expected):
@@ -68,6 +67,7 @@ def test_api_model_counts_an_exemption_only_if_a_read_needs_it(is_lww, read_at, 
     register.writes += [Write(first, 1, (), may_move=read_at > 10), Write(second, 2, {1})]
     assert not register.error(read, values)
     assert faults.exemptions == expected
+    assert not is_lww or register.error(read, {1}), "the clocks of the model are exact"
 
 
 def test_excused_keys_and_tables_are_not_fully_checked() -> None:

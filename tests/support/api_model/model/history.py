@@ -9,8 +9,6 @@ NEVER = 1 << 62
 SECOND = 1_000_000
 # A cluster must have recovered this long after the end of a fault, or the start of a move.
 RECOVERY_US = 15 * SECOND
-# "For 10 seconds after a crash, a node's timestamps can be up to that far ahead."
-CLOCK_LEAD_US = 10 * SECOND
 # With r + w <= n, "the get can miss the put for a short time, usually milliseconds".
 REPLICATION_US = SECOND
 # The command line shows times only in milliseconds.
@@ -21,7 +19,6 @@ class Excuse(Enum):
     """The labels of the entries of ``kvorum.simulator.exemptions`` that the model uses."""
 
     STALE_READ = "stale_read"
-    CLOCK_ORDER = "clock_order"
     DUPLICATE_SIBLING = "duplicate_sibling"
 
 

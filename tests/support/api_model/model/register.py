@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from tests.support.api_model.model.history import (
-    CLOCK_LEAD_US,
     PERMANENT,
     Call,
     Excuse,
@@ -39,10 +38,6 @@ class Write:
     def is_applied(self):
         return self.call.outcome is Outcome.OK and self.original is None
 
-    @property
-    def latest_timestamp(self):
-        return self.call.over_at + (0 if self.call.is_healthy else CLOCK_LEAD_US)
-
 
 class Register:
     """With ``is_lww``, the write with the latest timestamp replaces all others."""
@@ -58,7 +53,7 @@ class Register:
             return True
         if later is write or not later.is_applied:
             return False
-        if self.is_lww and later.value is not None and write.latest_timestamp <= later.call.began:
+        if self.is_lww and later.value is not None and write.call.over_at <= later.call.began:
             return True
         if self.is_lww and later.call.keeps_order_after(write.call):
             return True
@@ -75,7 +70,7 @@ class Register:
         if later.original is not None:
             return later.original is write
         if self.is_lww and not write.call.keeps_order_after(later.call):
-            return write.call.began <= later.latest_timestamp
+            return write.call.began <= later.call.over_at
         if later.replaces is CURRENT:
             return later.call.may_see(write.call)
         return write.value in later.replaces
@@ -139,9 +134,7 @@ class Register:
             ]
             if not later or not self._is_candidate(read, write):
                 continue
-            if self.is_lww and any(one.value is not None for one in later):
-                read.use(Excuse.CLOCK_ORDER)
-            elif write.may_move and any(
+            if write.may_move and any(
                 one.replaces is not CURRENT and write.value in one.replaces for one in later
             ):
                 read.use(Excuse.DUPLICATE_SIBLING)
