@@ -50,18 +50,19 @@ class _LocalStamp:
         self._value = shared.env.wall
         self._waiting: dict[Callable[[int], None], Timer] = {}
         self._asked_at = 0
-        # The id of each member's latest query, and the response once it has been sent.
-        self.latest_queries: dict[int, int] = {}
-        self.responses: dict[int, Stamp] = {}
 
     @property
     def is_unused(self) -> bool:
         return not self._waiting and self._shared.env.now >= self._asked_at + UNUSED_US
 
+    def read(self) -> int:
+        """Return the stamp, and keep it in use."""
+        self._asked_at = self._shared.env.now
+        return self._value
+
     def wait(self, known: int, wait_ms: int, callback: Callable[[int], None]) -> None:
         """Call ``callback`` once, when the stamp differs from ``known`` or the wait has ended."""
-        self._asked_at = self._shared.env.now
-        if known != self._value:
+        if known != self.read():
             callback(self._value)
             return
         timer = Timer(self._shared.timers, partial(self._on_timeout, callback))
@@ -312,30 +313,16 @@ class TableActivity(Feature):
         with self.requests.admit(client, query.request) as request:
             _Wait(self._core, request, query, self._subscription_of(query.table_id)).begin()
 
-    def _on_stamp_query(self, member: int, query: StampQuery) -> None:
+    def _on_stamp_query(self, member: int, query: StampQuery) -> Stamp | None:
         local = self._stamp_of(query.table_id)
+        if (current := local.read()) != query.stamp:
+            return Stamp(query.request, current)
 
         def respond(stamp: int) -> None:
-            response = Stamp(query.request, stamp)
-            # The wait for a query that the member has given up can end after a newer one.
-            if local.latest_queries[member] == query.request:
-                local.responses[member] = response
-            self._core.env.send(member, response)
+            self._core.env.send(member, Stamp(query.request, stamp))
 
-        local.latest_queries[member] = query.request
-        local.responses.pop(member, None)
         local.wait(query.stamp, query.wait_ms, respond)
-
-    @override
-    def on_connected(self, member: int) -> None:
-        """Repeat the responses that the previous connection may have lost.
-
-        The member would take the silence to mean that nothing was written, until its query times
-        out after ``QUIET_PERIOD``. It ignores a response that it already has.
-        """
-        for local in self._stamps.values():
-            if member in local.responses:
-                self._core.env.send(member, local.responses[member])
+        return None
 
 
 def suits_consumers(core: Core) -> bool:

@@ -13,8 +13,12 @@ random number, because a member may still respond to a query of this node's prev
 
 A response that a handler returns travels on the query's connection, and the query ends if that
 closes. A response that the member sends later travels on the member's own connection, whose loss
-this node may not notice. Pass ``repeat`` for such a query, so that it is sent again when the member
-reopens that connection.
+this node may not notice. Open queries are therefore sent again when the member reopens that
+connection, so **a member must be able to receive every query twice.**
+
+A response describes one process of the member, and a restart can lose the state that it confirmed.
+``ask_all`` therefore discards the response of a member that restarts before the others have
+responded. A caller that relies on responses for longer collects them in ``Confirmations``.
 """
 
 from collections.abc import Callable, Mapping
@@ -40,15 +44,27 @@ class NoResponse(Enum):
 
     TIMED_OUT = "timed out"
     DISCONNECTED = "disconnected"
+    RESTARTED = "restarted"  # The member has responded to ``ask_all``, but has restarted since.
 
 
 # Returns the query to send again, given the original one.
 Repeat = Callable[[Any], Message]
 
 
-def unchanged(query: Message) -> Message:
-    """The ``repeat`` of a query that a member can safely receive twice."""
-    return query
+class Confirmations:
+    """A set of members that have confirmed something. A member leaves the set when it restarts."""
+
+    __slots__ = ("_confirmed_in", "_starts")
+
+    def __init__(self, starts: Mapping[int, bytes]) -> None:
+        self._starts = starts
+        self._confirmed_in: dict[int, bytes] = {}
+
+    def add(self, member: int) -> None:
+        self._confirmed_in[member] = self._starts.get(member, b"")
+
+    def __contains__(self, member: int) -> bool:
+        return self._confirmed_in.get(member) == self._starts.get(member, b"")
 
 
 class _OpenQuery(NamedTuple):
@@ -56,8 +72,9 @@ class _OpenQuery(NamedTuple):
     expected: type[Message] | tuple[type[Message], ...]
     on_result: Callable[[Any], None]
     timer: Timer
-    # The query and its ``repeat``, if it has one.
-    repetition: tuple[Message, Repeat] | None
+    message: Message
+    repeat: Repeat | None
+    has_fallback: bool
 
 
 class PeerQueries:
@@ -69,6 +86,8 @@ class PeerQueries:
         self._timers = timers
         self._last_id = int.from_bytes(nonce[-RANDOM_ID_BYTES:], "big")
         self._open: dict[int | bytes, _OpenQuery] = {}
+        # The nonce of each member's process, from its latest handshake.
+        self._starts: dict[int, bytes] = {}
 
     def __len__(self) -> int:
         return len(self._open)
@@ -87,8 +106,9 @@ class PeerQueries:
 
         If the query was sent, ``on_result`` is called exactly once, after this method has returned.
         The default timeout is ``QUERY_TIMEOUT``, which suits a member that responds right away.
-        With ``has_fallback``, progress does not extend the timeout. Use that only if the response
-        is small, and if the caller can do without it at little cost.
+        With ``has_fallback``, the query is a single attempt: progress does not extend its timeout,
+        and new connections and restarts are ignored. Use that only if the response is small, and
+        if the caller can do without it at little cost. ``repeat`` updates a query that is resent.
         """
         if timeout_us is None:
             timeout_us = QUERY_TIMEOUT.us
@@ -99,19 +119,18 @@ class PeerQueries:
         query = replace(query, **{query.__struct_fields__[0]: query_id})
         if not self._env.send(member, query):
             return False
-        on_timer = partial(self._on_timer, query_id, self._env.now, timeout_us, has_fallback)
+        on_timer = partial(self._on_timer, query_id, self._env.now, timeout_us)
         timer = Timer(self._timers, on_timer)
         timer.start(timeout_us)
-        repetition = None if repeat is None else (query, repeat)
-        self._open[query_id] = _OpenQuery(member, expected, on_result, timer, repetition)
+        self._open[query_id] = _OpenQuery(
+            member, expected, on_result, timer, query, repeat, has_fallback
+        )
         return True
 
-    def _on_timer(
-        self, query_id: int | bytes, sent_at: int, timeout_us: int, has_fallback: bool
-    ) -> None:
+    def _on_timer(self, query_id: int | bytes, sent_at: int, timeout_us: int) -> None:
         query = self._open[query_id]
         deadline = self._env.progress[query.member].deadline(sent_at, timeout_us)
-        if has_fallback or self._env.now >= deadline:
+        if query.has_fallback or self._env.now >= deadline:
             self._end(query_id, NoResponse.TIMED_OUT)
         else:
             query.timer.start_at(deadline)
@@ -123,27 +142,38 @@ class PeerQueries:
         on_done: Callable[[dict[int, R | NoResponse]], None],
         timeout_us: int | None = None,
         has_fallback: bool = False,
-        repeat: Repeat | None = None,
     ) -> None:
         """Send each member its query, and call ``on_done`` once, with the results of all members.
 
         If no query can be sent, that happens before this method returns.
         """
         results: dict[int, R | NoResponse] = {}
+        current = self.confirmations()
 
         def on_result(member: int, result: R | NoResponse) -> None:
             results[member] = result
-            if len(results) == len(queries):
-                on_done(results)
+            current.add(member)
+            if len(results) < len(queries):
+                return
+            for asked, response in results.items():
+                if not (asked in current or has_fallback or isinstance(response, NoResponse)):
+                    results[asked] = NoResponse.RESTARTED
+            on_done(results)
 
         for member, query in queries.items():
             on_own_result = partial(on_result, member)
-            if not self.ask(
-                member, query, expected, on_own_result, timeout_us, has_fallback, repeat
-            ):
+            if not self.ask(member, query, expected, on_own_result, timeout_us, has_fallback):
                 results[member] = NoResponse.DISCONNECTED
         if len(results) == len(queries):
             on_done(results)
+
+    def confirmations(self) -> Confirmations:
+        """Return an empty set of confirmations."""
+        return Confirmations(self._starts)
+
+    def on_handshake(self, member: int, nonce: bytes) -> None:
+        """Note which process runs as a member, before any message of a new connection arrives."""
+        self._starts[member] = nonce
 
     def on_response(self, member: int, response: Message) -> None:
         """Pass a response to the component that asked, or discard it if no open query matches."""
@@ -164,9 +194,9 @@ class PeerQueries:
     def on_member_reconnected(self, member: int) -> None:
         """Repeat the queries whose responses the member's previous connection may have lost."""
         for query in self._open.values():
-            if query.member == member and query.repetition is not None:
-                message, repeat = query.repetition
-                self._env.send(member, repeat(message))
+            if query.member == member and not query.has_fallback:
+                message = query.message
+                self._env.send(member, query.repeat(message) if query.repeat else message)
 
     def _end(self, query_id: int | bytes, result: Message | NoResponse) -> None:
         query = self._open.pop(query_id, None)

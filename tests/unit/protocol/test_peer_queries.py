@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.durations import QUERY_TIMEOUT
-from kvorum.protocol.peer_queries import NoResponse, unchanged
+from kvorum.protocol.peer_queries import NoResponse
+from kvorum.testing import Cluster
 from kvorum.wire.messages import (
     LocalRead,
     LocalRecord,
@@ -117,12 +118,12 @@ def test_progress_extends_a_timeout_only_up_to_the_overall_limit():
     assert progress.deadline(5, TIMEOUT_US) == 5 + TRANSFER_US_MAX
 
 
-def test_only_open_queries_with_repeat_are_sent_again_when_their_member_reconnects():
+def test_open_queries_without_a_fallback_are_sent_again_when_their_member_reconnects():
     harness, results = OneNode().connect(), []
     queries, sent = harness.node.queries, harness.env.sent
-    ask(harness, 2)
-    queries.ask(3, READ, LocalRecord, results.append, repeat=unchanged)
-    queries.ask(2, READ, LocalRecord, results.append, repeat=unchanged)
+    queries.ask(2, READ, LocalRecord, results.append, has_fallback=True)
+    queries.ask(3, READ, LocalRecord, results.append)
+    queries.ask(2, READ, LocalRecord, results.append)
     _, query = sent[-1]
     sent.clear()
     queries.on_member_reconnected(2)
@@ -132,3 +133,32 @@ def test_only_open_queries_with_repeat_are_sent_again_when_their_member_reconnec
     harness.node.on_control(2, response)
     queries.on_member_reconnected(2)
     assert (results, sent) == ([response], [(2, query)])
+
+
+@pytest.mark.parametrize("has_fallback", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_response_does_not_count_if_its_member_restarts_before_the_others_respond(
+    restarts, has_fallback
+):
+    harness, results = OneNode().connect(), {}
+    queries = harness.node.queries
+    queries.on_handshake(2, b"first")
+    queries.ask_all({2: READ, 3: READ}, LocalRecord, results.update, has_fallback=has_fallback)
+    early, late = (LocalRecord(query.request, to, None) for to, query in harness.env.sent[-2:])
+    harness.node.on_control(2, early)
+    queries.on_handshake(2, b"second" if restarts else b"first")
+    harness.node.on_control(3, late)
+    assert results == {2: NoResponse.RESTARTED if restarts and not has_fallback else early, 3: late}
+
+
+def test_confirmation_outlasts_a_new_connection_but_not_a_restart():
+    with Cluster() as cluster:
+        confirmed = cluster._world.process(1).node.queries.confirmations()
+        assert 2 not in confirmed
+        confirmed.add(2)
+        confirmed.add(3)
+        cluster.partition("a", "bc")
+        cluster.kill("c", at_once=True)
+        cluster.start("c", at_once=True)
+        cluster.heal()
+        assert (2 in confirmed, 3 in confirmed) == (True, False)

@@ -10,24 +10,24 @@ from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US, HistoryTran
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NEVER
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse, unchanged
+from kvorum.protocol.peer_queries import Confirmations, NoResponse
 from kvorum.wire.messages.log_history import HistoryOffer, HistoryOfferResponse
 
 
 class _Handover:
-    """The owners of one partition that may still need this node's log."""
+    """The owners of one partition that no longer need this node's log."""
 
-    __slots__ = ("awaited", "is_asking")
+    __slots__ = ("confirmed", "is_asking")
 
-    def __init__(self, owners: tuple[int, ...]) -> None:
-        self.awaited = list(owners)
+    def __init__(self, confirmed: Confirmations) -> None:
+        self.confirmed = confirmed
         self.is_asking = False
 
     def on_responses(self, responses: dict[int, HistoryOfferResponse | NoResponse]) -> None:
         self.is_asking = False
         for owner, response in responses.items():
             if isinstance(response, HistoryOfferResponse) and not response.is_needed:
-                self.awaited.remove(owner)
+                self.confirmed.add(owner)
 
 
 class HistoryHandovers:
@@ -49,18 +49,18 @@ class HistoryHandovers:
         core, features = self._core, self._core.peer_features
         if not self._groups.primary_region.is_here or self._groups.find(partition) is None:
             return True
-        handover = self._handovers.setdefault(partition, _Handover(core.ring.owners(partition)))
-        awaited = [owner for owner in handover.awaited if not features.lacks(owner, HistoryOffer)]
+        handover = self._handovers.setdefault(partition, _Handover(core.queries.confirmations()))
+        awaited = [
+            owner
+            for owner in core.ring.owners(partition)
+            if owner not in handover.confirmed and not features.lacks(owner, HistoryOffer)
+        ]
         if awaited and not handover.is_asking:
             handover.is_asking = True
             connected = [owner for owner in awaited if features.handles(owner, HistoryOffer)]
             offers = dict.fromkeys(connected, HistoryOffer(0, partition))
             core.queries.ask_all(
-                offers,
-                HistoryOfferResponse,
-                handover.on_responses,
-                PAGE_TIMEOUT_US,
-                repeat=unchanged,
+                offers, HistoryOfferResponse, handover.on_responses, PAGE_TIMEOUT_US
             )
         return not awaited
 

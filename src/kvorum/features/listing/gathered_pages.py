@@ -27,7 +27,7 @@ from kvorum.model.request_settings import RequestSettings
 from kvorum.protocol.background_scheduler import RECORD_READ
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import NoResponse, unchanged
+from kvorum.protocol.peer_queries import NoResponse
 from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.record_pages import (
@@ -178,7 +178,7 @@ class GatheredPage:
             if member == core.me:
                 self._local.start(query, on_own_result, self._request)
             elif not core.queries.ask(
-                member, query, PagePartsResponse, on_own_result, SCAN_TIMEOUT.us, repeat=unchanged
+                member, query, PagePartsResponse, on_own_result, SCAN_TIMEOUT.us
             ):
                 on_own_result(NoResponse.DISCONNECTED)
 

@@ -15,7 +15,7 @@ from kvorum.features.listing.local_replica import partition_at
 from kvorum.model.cluster.regions import entries_of, primary_region_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import NoResponse, unchanged
+from kvorum.protocol.peer_queries import NoResponse
 from kvorum.wire.messages.listing import KeyScanQuery, KeyScanResponse, KeysQuery, Standing
 
 
@@ -98,9 +98,7 @@ class KeySurvey:
         on_result = partial(self._on_result, member, segments)
         if member == core.me:
             self._scans.start(scan, on_result, self._request)
-        elif not core.queries.ask(
-            member, scan, KeyScanResponse, on_result, SCAN_TIMEOUT.us, repeat=unchanged
-        ):
+        elif not core.queries.ask(member, scan, KeyScanResponse, on_result, SCAN_TIMEOUT.us):
             on_result(NoResponse.DISCONNECTED)
 
     def _on_result(

@@ -57,7 +57,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler, PendingWrites
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.peer_queries import NoResponse, unchanged
+from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.request_handlers import RequestHandler, readers
@@ -319,9 +319,7 @@ class RecordPages(Task, Feature):
             self._on_checked, page, pending_keys(pending, query.prefix, query.start, end)
         )
         checks = dict.fromkeys(page.peers, check)
-        self._core.queries.ask_all(
-            checks, PageCheckResponse, on_done, CHECK_TIMEOUT.us, repeat=unchanged
-        )
+        self._core.queries.ask_all(checks, PageCheckResponse, on_done, CHECK_TIMEOUT.us)
 
     def _on_checked(
         self,

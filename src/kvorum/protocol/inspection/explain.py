@@ -34,6 +34,7 @@ from kvorum.wire.messages import (
 NO_RESPONSE_TEXTS: Final = {
     NoResponse.DISCONNECTED: "not connected",
     NoResponse.TIMED_OUT: "no answer within 1 s",
+    NoResponse.RESTARTED: "restarted after its response",
 }
 
 

@@ -50,6 +50,16 @@ def test_log_is_kept_until_every_owner_has_declined_it():
     assert not one.handovers.is_done(0)
 
 
+def test_owner_is_asked_again_after_a_restart_because_its_disk_may_be_new():
+    one = FormerOwner()
+    one.handovers.is_done(0)
+    one.respond(needed_by=[3])
+    one.node.queries.on_handshake(2, b"restart")
+    assert not one.handovers.is_done(0)
+    assert one.respond() == [2, 3]
+    assert one.handovers.is_done(0)
+
+
 @pytest.mark.parametrize(("kind", "is_done"), [("older", True), ("unconnected", False)])
 def test_owner_is_skipped_only_if_it_is_known_to_run_an_older_release(kind, is_done):
     one = FormerOwner(**{kind: [4]})
