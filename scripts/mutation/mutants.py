@@ -90,6 +90,11 @@ def _variants(node: ast.expr) -> Iterator[ast.expr]:
             yield ast.Constant(number + 1)
         case ast.Call(func=ast.Name(id=name)) if name in FUNCTIONS:
             yield _with(node, "func", ast.Name(FUNCTIONS[name], ast.Load()))
+        case ast.Call(
+            func=ast.Attribute(value=ast.Attribute(attr="when_durable"), attr="then"),
+            args=[action, *_],
+        ):
+            yield ast.Call(action, [], [])  # The action does not wait for the sync.
         case ast.BinOp(op=operator) if type(operator) in OPERATORS:
             yield _with(node, "op", OPERATORS[type(operator)]())
         case ast.Compare(ops=comparisons):

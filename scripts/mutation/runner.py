@@ -30,6 +30,12 @@ class Mutant(NamedTuple):
     mutation: Mutation
     tests: tuple[Path, ...]  # The files and directories of its nearest tests.
 
+    @property
+    def label(self) -> str:
+        node = self.mutation.node
+        place = f"{self.module.path}:{node.lineno}:{node.col_offset + 1}"
+        return f"{place} {self.function}: {self.mutation.description}"
+
 
 class Verdict(StrEnum):
     CAUGHT = "caught"
@@ -37,6 +43,9 @@ class Verdict(StrEnum):
     SURVIVED = "survived"
     UNREACHED = "unreached"
     UNDECIDED = "undecided"
+
+
+NOTICED: Final = (Verdict.CAUGHT, Verdict.HUNG)
 
 
 class _Baseline(NamedTuple):
@@ -47,12 +56,17 @@ class _Baseline(NamedTuple):
     reached: set[Probe]
 
 
+def _is_long_simulation(item: pytest.Item) -> bool:
+    return item.nodeid.startswith("tests/simulation/") and any(item.iter_markers("long"))
+
+
 class Runner:
     """Prints a verdict for each mutant. Tests are identified by their position in the session."""
 
-    def __init__(self, mutants: list[Mutant]) -> None:
+    def __init__(self, mutants: list[Mutant], has_long_simulations: bool) -> None:
         self.verdicts: Counter[Verdict] = Counter()
         self._mutants = mutants
+        self._has_long_simulations = has_long_simulations
         self._items: list[pytest.Item] = []
         self._baselines: list[_Baseline] = []
         self._failure = ""
@@ -83,7 +97,11 @@ class Runner:
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         if session.testsfailed or not session.items:
             pytest.exit("the tests could not be collected")
-        self._items = session.items
+        self._items = [
+            item
+            for item in session.items
+            if self._has_long_simulations or not _is_long_simulation(item)
+        ]
         gc.freeze()  # Otherwise a collection would copy all memory of a forked process.
         self._baselines = run_forked(self._measure)
         for baseline in self._baselines:
@@ -92,9 +110,7 @@ class Runner:
         for mutant in self._mutants:
             verdict, cause = self._judge(mutant)
             self.verdicts[verdict] += 1
-            node = mutant.mutation.node
-            place = f"{mutant.module.path}:{node.lineno}:{node.col_offset + 1}"
-            line = f"{verdict:9} {place} {mutant.function}: {mutant.mutation.description}"
+            line = f"{verdict:9} {mutant.label}"
             print(f"{line} ({cause})" if cause else line, flush=True)
         return True
 

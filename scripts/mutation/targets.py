@@ -1,4 +1,4 @@
-"""Lists the code that deletes or forgets data, and finds the nearest tests of a source file."""
+"""Lists the code that is worth mutating, and finds the nearest tests of a source file."""
 
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -12,7 +12,12 @@ class Area(NamedTuple):
     tests: list[str]  # Glob patterns, relative to ``TESTS``.
 
 
-AREAS: Final = {
+def _functions(file: str, names: str) -> list[str]:
+    return [f"{file}::{name}" for name in names.split()]
+
+
+# The code that deletes or forgets data.
+DELETION: Final = {
     "reaping": Area(
         [
             "features/tombstones/reap_rounds.py",
@@ -98,10 +103,129 @@ AREAS: Final = {
         ],
     ),
 }
+# The rules on which safety rests. Their tests include no golden traces, because a trace that
+# differs only offers to be updated.
+SAFETY: Final = {
+    # The blocking classes stand for the asyncio classes, from which they are generated.
+    "validity of locks": Area(
+        [
+            *_functions(
+                "client/locks/lease.py",
+                "remaining_us has_ended check _take _payload_if_free _time_to_takeover _write _put "
+                "_adopt _time_to_renewal _renew",
+            ),
+            *_functions("client/locks/lock.py", "_lease token is_held check owned"),
+            "client/locks/observed_versions.py::unchanged_for_us",
+        ],
+        ["unit/client/locks", "unit/triggers/test_state.py"],
+    ),
+    "leases of backup locations": Area(
+        _functions(
+            "backup/stores/leases.py",
+            "exists _renew is_held _is_stale require_held require_held_for_deletion _holders",
+        ),
+        [
+            "conformance/backup_locations/test_bucket_faults.py",
+            "conformance/backup_locations/test_stores.py",
+            "unit/backup/test_bucket*.py",
+        ],
+    ),
+    "read and write quorums": Area(
+        [
+            "model/quorum.py",
+            *_functions("protocol/requests/put.py", "on_ok on_disk on_durable check_quorum"),
+            *_functions("protocol/requests/quorum_read.py", "is_quorum _has_complete_owner"),
+            *_functions(
+                "protocol/requests/replica_set.py",
+                "spans_machines missing_for_read machine_verdict",
+            ),
+        ],
+        [
+            "unit/model/test_quorum.py",
+            "unit/protocol/requests",
+            "property/test_*quorum*.py",
+            "simulation/membership/test_machines.py",
+        ],
+    ),
+    "Raft votes and commits": Area(
+        [
+            *_functions("features/atomic/raft/elections.py", "_on_request_vote _on_vote"),
+            *_functions(
+                "features/atomic/raft/leader.py",
+                "_request_votes campaign on_vote record_vote on_disk on_synced replicas_with "
+                "advance_commit_index _is_on_quorum _update_confirmed_read_seq",
+            ),
+            "features/atomic/raft/log.py::is_more_up_to_date",
+        ],
+        [
+            "unit/features/atomic/raft",
+            "simulation/atomic/test_elections.py",
+            "simulation/atomic/test_raft_rules.py",
+        ],
+    ),
+    "majorities for topologies": Area(
+        _functions(
+            "features/rebalancing/paxos.py",
+            "is_quorum _on_prepare _send_promise _respond_when_durable _on_accept _on_promise "
+            "_on_accepted",
+        ),
+        ["unit/features/rebalancing/test_paxos*.py"],
+    ),
+    "majorities for tables": Area(
+        [
+            *_functions(
+                "protocol/tables/table_voters.py",
+                "voters_of are_majority on_new_table on_known_by is_confirmed",
+            ),
+            *_functions(
+                "protocol/tables/table_service.py",
+                "_has_voters replicate_to_majority _spread_to_majority _begin _on_durable "
+                "finish_if_ready",
+            ),
+        ],
+        ["unit/protocol/tables/test_table_*.py", "simulation/replication/test_table_creation.py"],
+    ),
+    "syncing before sending": Area(
+        [
+            *_functions("protocol/durability_queue.py", "all_on_disk then wait drain"),
+            *_functions("wire/batch_server.py", "_schedule_sync_ack take_sync_ack"),
+            "protocol/dispatch.py::_update_tables",
+        ],
+        [
+            "unit/protocol/requests",
+            "unit/protocol/tables",
+            "unit/protocol/test_node*.py",
+            "unit/wire/test_batch_*.py",
+        ],
+    ),
+    "rights": Area(
+        [
+            *_functions(
+                "protocol/connections/authorization.py",
+                "authenticate _is_valid _is_proof is_administrator refusal public_refusal "
+                "table_refusal key_refusal _is_confined _may_read may_list review _is_visible "
+                "_check_request _frame_refusal request_refusal required_rights",
+            ),
+            *_functions("model/users.py", "user rights level _covers"),
+            *_functions("protocol/request_handlers.py", "right_for_table right_to_create"),
+        ],
+        [
+            "unit/model/test_users.py",
+            "unit/protocol/connections",
+            "unit/protocol/tables/test_users.py",
+            "unit/protocol/test_tenants.py",
+        ],
+    ),
+}
+AREAS: Final = DELETION | SAFETY
+GROUPS: Final = {"deletion": DELETION, "safety": SAFETY}
 
 
-def default_targets() -> list[str]:
-    return [f"{SOURCES}/{source}" for area in AREAS.values() for source in area.sources]
+def expand(target: str) -> list[str]:
+    """Return the sources of the group with this name, or else the target itself."""
+    if target not in GROUPS:
+        return [target]
+    return [f"{SOURCES}/{source}" for area in GROUPS[target].values() for source in area.sources]
 
 
 def nearest_tests(file: Path, function: str) -> list[Path]:
