@@ -14,7 +14,7 @@ STAGES ?=
 PYTHONS ?= $(shell for minor in 11 12 13 14; do \
 	python3.$$minor -c 'import sys; print(sys.executable)' 2>/dev/null; done)
 
-.PHONY: setup demo test test-all lint types format sim costs soak bench docs build coverage system-packages torture clean
+.PHONY: setup demo test test-changed test-all lint types format sim costs soak bench docs build coverage system-packages torture clean
 
 # "make demo" installs only the runtime dependencies. The development tools are installed by the
 # first target that needs them.
@@ -32,9 +32,14 @@ RUNS := $(if $(wildcard .venv/.installed),.venv/.installed,.venv/.runs)
 demo: $(RUNS)
 	@$(BIN)/kvorum demo
 
-# The quick stages: the checks that a change is most likely to break.
+# A fixed selection from the quick stages. Stages that STAGES names run completely.
 test: setup
 	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.stages $(STAGES)
+
+# All tests near the files that differ from the branch or commit BASE.
+BASE ?= main
+test-changed: setup
+	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.changed_tests --base $(BASE)
 
 # All stages, including the long ones.
 test-all: setup
@@ -105,7 +110,7 @@ coverage: setup
 	$(BIN)/coverage report --include='src/kvorum/features/*,src/kvorum/storage/*'
 	$(BIN)/coverage report --include='src/kvorum/model/*,src/kvorum/protocol/*' --fail-under=95
 
-# Mutation testing, by default of the code that deletes data. See docs/internals/testing.md.
+# Mutation testing, by default of deletions and the rules of safety. See docs/internals/testing.md.
 SAMPLE ?= 200
 SEED ?= $(FRESH_SEED)
 .PHONY: mutate

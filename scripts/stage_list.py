@@ -15,7 +15,7 @@ from kvorum.operating_system import usable_cores
 class Tier(Enum):
     """The first command that runs a stage."""
 
-    QUICK = auto()  # make test
+    QUICK = auto()  # make test, which runs only the tests of ``quick_selection.py``
     CI = auto()  # .ci/run
     ALL = auto()  # make test-all
 
@@ -31,6 +31,7 @@ class Stage:
     ignored: tuple[str, ...] = ()  # Files in those folders that belong to other stages.
     marks: str = ""  # A marker expression that selects the tests.
     pytest_options: tuple[str, ...] = ()
+    hypothesis_profile: str = "default"
     # Whether pytest and the processes that it starts run the compiled build.
     compiled: bool = False
     # Whether the stage runs beside the other stages. It must not depend on real time.
@@ -81,6 +82,16 @@ STAGES = (
     Stage("smoke", Tier.QUICK, folders=(SMOKE,)),
     INSTALL,
     Stage("types", Tier.CI, commands=((*TYPECHECK, "linux"),), background=True),
+    # The scenarios that patch code, mostly to plant a mistake, which requires pure Python.
+    Stage(
+        "mistakes",
+        Tier.CI,
+        folders=("simulation",),
+        ignored=SEEDS,
+        marks="long and pure",
+        pytest_options=ALL_CORES,
+        background=True,
+    ),
     Stage("golden", Tier.CI, folders=("golden", "scripts"), marks="not pure", compiled=True),
     Stage(
         "cluster",
@@ -134,14 +145,14 @@ STAGES = (
         background=True,
     ),
     Stage("platforms", commands=((*TYPECHECK, "darwin", "win32"),), background=True),
-    # These tests patch mistakes into the code, which requires pure Python.
     Stage(
         "scenarios",
         Tier.CI,
         folders=("simulation",),
         ignored=SEEDS,
-        marks="long",
+        marks="long and not pure",
         pytest_options=ALL_CORES,
+        compiled=True,
         background=True,
     ),
     Stage("all-seeds", folders=SEEDS, marks="long and exhaustive", compiled=True, background=True),

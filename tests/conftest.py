@@ -20,7 +20,7 @@ from tests.support.leaks import leaks_since, snapshot
 from tests.support.requirements import REASON_PREFIX, require
 from tests.support.waiting import Stopwatch
 
-# The profiles "default" and "quick" (used by ``make test``) generate the same examples on every
+# The profiles "default" and "quick" (used by the quick stages) generate the same examples on every
 # machine, so that a failure is reproducible everywhere. The profile "long" explores new examples.
 settings.register_profile(
     "default",
@@ -167,9 +167,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             terminalreporter.line(line)
     tally = os.environ.get("KVORUM_TEST_TALLY")
     if tally:
+        failures = [*stats.get("failed", []), *stats.get("error", [])]
         counts = {
             "passed": len(stats.get("passed", [])),
-            "failed": len(stats.get("failed", [])) + len(stats.get("error", [])),
+            "failed": len(failures),
+            "failures": [report.nodeid for report in failures],
             "skipped": len(stats.get("skipped", [])),
             "lacking": lacking,
         }

@@ -17,6 +17,7 @@ jobs:
       matrix:
         stages:
           - lint types platforms unit simulation smoke pure slow
+          - mistakes
           - scenarios
           - install golden cluster compatibility docs
           - processes

@@ -7,6 +7,8 @@ whole test command for each mutant.
 ``scripts/mutation/targets.py`` lists the default code and its tests. Other files get the unit tests
 of their package, and ``TESTS=...`` overrides both. A mutant exists only in the memory of a forked
 process, so tests with real nodes cannot catch it. Constants outside functions are not mutated.
+Long simulations run only with ``--long``. After adding tests, pass the output of the earlier run to
+``python -m scripts.mutation --survivors``, which repeats only the mutants that were not noticed.
 
 These are the verdicts:
 

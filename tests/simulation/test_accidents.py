@@ -131,10 +131,10 @@ MISTAKES = [
 
 
 @pytest.mark.parametrize(("mistake", "check", "nodes", "first", "second"), MISTAKES)
-def test_harmful_reaction_is_caught(mistake, check, nodes, first, second):
+def test_harmful_reaction_is_caught(mistake, check, nodes, first, second, monkeypatch):
     for seed in range(1, 6):
         plan = AccidentPlan(seed, nodes, (Accident(*first), Accident(*second)))
-        with pytest.MonkeyPatch.context() as patch:
+        with monkeypatch.context() as patch:
             mistake(patch)
             failures = Run(plan).run()
         if check in map(checker_of, failures):

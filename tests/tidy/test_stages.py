@@ -4,10 +4,12 @@ import subprocess
 import sys
 from itertools import product
 from pathlib import Path
+from threading import Event
 
 import pytest
 
-from scripts.stage_list import BENCHMARK_RUNS, OTHER_PYTHONS, STAGES, Tier
+from scripts import stages as runner
+from scripts.stage_list import BENCHMARK_RUNS, INSTALL, OTHER_PYTHONS, STAGES, Tier
 
 TESTS = Path(__file__).parents[1]
 MARKS = ("long", "pure", "exhaustive")
@@ -73,6 +75,37 @@ def test_ci_leaves_out_no_simulation_but_further_seeds():
         assert omitted in ([], ["all-seeds"]), path
     costs = [stage for stage in STAGES if any("tests.costs" in one for one in stage.commands)]
     assert [stage.tier for stage in costs] == [Tier.CI, Tier.CI]
+
+
+def test_ci_runs_the_quick_stages_without_the_selection():
+    quick, ci = runner.stages_up_to(Tier.QUICK), runner.stages_up_to(Tier.CI)
+    assert {stage.name for stage in quick} < {stage.name for stage in ci}
+    assert all("scripts.quick_selection" in stage.pytest_options for stage in quick)
+    assert not any("scripts.quick_selection" in stage.pytest_options for stage in ci)
+
+
+def test_ci_compiles_beside_the_first_stages_and_reports_every_failure(monkeypatch, capsys):
+    installing, tested, installed = Event(), Event(), Event()
+
+    def fail(stage, tally, log=None):
+        if stage is INSTALL:
+            installing.set()
+            assert tested.wait(100)
+            installed.set()
+        elif stage.name == "unit":
+            assert installing.wait(100)
+            tested.set()
+        assert installed.is_set() or not stage.compiled
+        (log or sys.stdout).write(f"output of {stage.name}.")
+        return runner.Outcome(stage, 0, passed=False)
+
+    monkeypatch.setattr(runner, "run", fail)
+    monkeypatch.setattr(sys, "argv", ["stages", "--ci"])
+    assert runner.main() == 1
+    output = capsys.readouterr().out
+    names = [stage.name for stage in STAGES if stage.tier is not Tier.ALL]
+    assert all(f"output of {name}." in output for name in names)
+    assert output.count("FAILED") == len(names)
 
 
 @pytest.mark.long

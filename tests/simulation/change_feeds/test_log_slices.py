@@ -27,6 +27,8 @@ SEEDS = 4
 GAPS_MAX = 50
 LAST_INDEX = 1 << 62
 
+pytestmark = pytest.mark.pure  # ``LogRead`` inherits from a compiled class.
+
 
 class LogRead(Get[bytes]):
     """A request for the log entries from index ``first`` on.

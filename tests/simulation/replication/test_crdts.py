@@ -27,6 +27,8 @@ MISTAKES = (
     (refuses_a_put_whose_outcome_is_unknown, "refused visible"),
 )
 
+pytestmark = pytest.mark.pure  # The workload patches the nodes to observe them.
+
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 7))

@@ -1,0 +1,90 @@
+"""Run all tests near the files that differ from a commit, including uncommitted and new files.
+
+Near a source file are the unit tests of its package, and the tests that import the file and need no
+real cluster. Near any other file below ``tests`` are the tests of its folder, or those that import
+it. Further options are passed to pytest.
+"""
+
+import argparse
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from scripts.stage_list import BY_FILE, IN_PROCESS
+
+SOURCES: Final = Path("src/kvorum")
+TESTS: Final = Path("tests")
+# The tests of the other directories of the repository.
+TESTS_OF: Final = {
+    "benchmarks": "benchmarks/test_*.py",
+    "deploy": "unit/test_deploy.py",
+    "docs": "docs/test_*.py",
+    "examples": "docs/test_*.py",
+    "README.md": "docs/test_*.py",
+}
+
+
+def changed_files(base: str) -> list[Path]:
+    """Return the files that have changed since this branch left ``base``."""
+    commands = (
+        ("git", "diff", "-z", "--name-only", "--no-renames", "--merge-base", base, "--"),
+        ("git", "ls-files", "-z", "--others", "--exclude-standard"),
+    )
+    output = "".join(subprocess.check_output(command, text=True) for command in commands)
+    return [Path(name) for name in output.split("\0") if name]
+
+
+def find_near(file: Path) -> set[Path]:
+    """Return the test files near a file, which may have been deleted."""
+    if file.is_relative_to(SOURCES):
+        importers = _importers(file.relative_to("src"), (*IN_PROCESS, "simulation"))
+        return {*_beside(TESTS / "unit" / file.relative_to(SOURCES)), *importers}
+    if not file.is_relative_to(TESTS):
+        return set(TESTS.glob(TESTS_OF.get(file.parts[0], "tidy/test_*.py")))
+    if file.match("test_*.py"):
+        return {file} if file.exists() else set()
+    return set(_importers(file, (".",))) or set(_beside(file))
+
+
+def _beside(file: Path) -> list[Path]:
+    """Return the tests of the nearest folder that has any."""
+    folders = (list(folder.glob("test_*.py")) for folder in file.parents)
+    return next(filter(None, folders), [])
+
+
+def _importers(file: Path, folders: tuple[str, ...]) -> Iterator[Path]:
+    module = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
+    package, _, name = map(re.escape, module.rpartition("."))
+    imports = re.compile(
+        rf"(from|import) {re.escape(module)}\s|from {package} import (\([^)]*|.*)\b{name}\b"
+    )
+    for folder in folders:
+        for test in (TESTS / folder).rglob("test_*.py"):
+            if imports.search(test.read_text(encoding="utf-8")):
+                yield test
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("--base", default="main", help="the branch or commit to compare with")
+    arguments, options = parser.parse_known_args()
+    try:
+        changed = changed_files(arguments.base)
+    except subprocess.CalledProcessError:
+        parser.error(f"git cannot compare with {arguments.base!r}; name another branch or commit")
+    near = {file: find_near(file) for file in changed}
+    for file, found in near.items():
+        print(f"{file}: {len(found)} test files", flush=True)
+    tests = sorted({str(test) for found in near.values() for test in found})
+    if not tests:
+        print(f"No test is near a file that differs from {arguments.base}.")
+        return 0
+    pytest = (sys.executable, "-m", "pytest", "-q", "-m", "not exhaustive", *BY_FILE)
+    return subprocess.call((*pytest, *options, *tests))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
