@@ -2,6 +2,7 @@
 
 import argparse
 import random
+import re
 import sys
 from functools import cache
 from itertools import chain
@@ -41,10 +42,11 @@ def find_mutants(targets: list[str], tests: list[Path]) -> list[Mutant]:
 
 
 def survivors_among(mutants: list[Mutant], output: str) -> list[Mutant]:
-    """Return the mutants that no test noticed in a run on the same source."""
-    lines = [line for line in output.splitlines() if not line.startswith(NOTICED)]
-    labels = [line.partition(" ")[2].lstrip() for line in lines]
-    survivors = [one for one in mutants if any(label.startswith(one.label) for label in labels)]
+    """Return the mutants that no test noticed in an earlier run, even if their lines have moved."""
+    position = re.compile(r":\d+:\d+")
+    lines = position.sub("", output).splitlines()
+    unnoticed = "\n".join(line for line in lines if not line.startswith(NOTICED))
+    survivors = [one for one in mutants if position.sub("", one.label) in unnoticed]
     if not survivors:
         raise ValueError("the output names no survivor among these targets")
     return survivors

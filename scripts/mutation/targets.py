@@ -126,8 +126,7 @@ SAFETY: Final = {
         ),
         [
             "conformance/backup_locations/test_bucket_faults.py",
-            "conformance/backup_locations/test_stores.py",
-            "unit/backup/test_bucket*.py",
+            "unit/backup/test_bucket_leases.py",
         ],
     ),
     "read and write quorums": Area(
@@ -175,7 +174,7 @@ SAFETY: Final = {
         [
             *_functions(
                 "protocol/tables/table_voters.py",
-                "voters_of are_majority on_new_table on_known_by is_confirmed",
+                "are_majority on_new_table on_known_by is_confirmed",
             ),
             *_functions(
                 "protocol/tables/table_service.py",

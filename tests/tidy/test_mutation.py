@@ -1,5 +1,6 @@
 """``make mutate`` gives the right verdicts, and its default targets exist."""
 
+import ast
 import os
 import subprocess
 import sys
@@ -7,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.mutation.mutants import mutations_of
 from scripts.mutation.targets import AREAS, SOURCES, TESTS, nearest_tests
 
 ROOT = Path(__file__).parents[2]
@@ -34,11 +36,11 @@ def test_queue():
 """
 
 
-def mutate(folder, function, test=TEST):
-    (folder / "src").mkdir()
+def mutate(folder, function, test=TEST, options=()):
+    (folder / "src").mkdir(exist_ok=True)
     (folder / "src/example.py").write_text(SOURCE)
     (folder / "test_example.py").write_text(test)
-    arguments = [f"src/example.py::{function}", "--tests", "test_example.py"]
+    arguments = [f"src/example.py::{function}", "--tests", "test_example.py", *options]
     environment = os.environ | {
         "PYTHONPATH": f"{ROOT}{os.pathsep}{folder / 'src'}",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
@@ -79,6 +81,19 @@ def test_failure_without_a_mutant_stops_the_run(tmp_path):
     result = mutate(tmp_path, "is_long", TEST.replace("assert", "assert not"))
     assert (result.returncode, verdicts(result)) == (2, [])
     assert "test_queue" in result.stdout
+
+
+@pytest.mark.long
+def test_second_run_repeats_only_the_survivors(tmp_path):
+    (tmp_path / "output").write_text(mutate(tmp_path, "is_long").stdout)
+    test = TEST + "    assert not queue.is_long"
+    result = mutate(tmp_path, "is_long", test, ("--survivors", "output"))
+    assert verdicts(result) == ["caught", "survived", "survived"]
+
+
+def test_one_mutant_acts_without_waiting_for_the_sync():
+    (function,) = ast.parse("def vote(core): core.when_durable.then(send)").body
+    assert "send()" in [ast.unparse(one.replacement) for one in mutations_of(function)]
 
 
 @pytest.mark.parametrize("name", AREAS)

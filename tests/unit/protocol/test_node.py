@@ -274,3 +274,15 @@ def test_table_change_counts_as_a_pending_request_until_its_response() -> None:
     harness.advance(QUERY_TIMEOUT.us)
     assert isinstance(harness.client.message(), TableAnswer)
     assert not harness.node.has_pending_requests
+
+
+def test_action_waits_for_a_sync_only_if_a_write_is_not_on_disk() -> None:
+    harness, done = OneNode(), []
+    harness.sync()
+    harness.node.when_durable.then(lambda: done.append("before"))
+    harness.hold()
+    harness.node.when_durable.then(lambda: done.append("after"))
+    harness.end_turn().node.on_durable()
+    assert done == ["before"]
+    harness.sync()
+    assert done == ["before", "after"]

@@ -1,0 +1,81 @@
+"""A table's creation or drop is acknowledged only once most voters have it on their disks."""
+
+import pytest
+
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.storage.store import Store
+from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop, TablesUpdate, TablesUpdated
+from tests.support.fakes.recording import OneNode
+from tests.support.fakes.wired_nodes import Cluster
+
+SECOND = 1_000_000
+each_change = pytest.mark.parametrize(
+    "change", [TableDrop(2, "carts"), TableCreate(2, "orders")], ids=["drop", "create"]
+)
+
+
+def begin(change, count=3, member=1):
+    """Return a cluster in which only one member has made the change so far."""
+    cluster = Cluster(count)
+    cluster.create("carts")
+    cluster[member].question_as_only_voter(change)
+    return cluster
+
+
+@each_change
+@pytest.mark.parametrize("fault", [Cluster.stop, Cluster.cut], ids=["stopped", "silent"])
+@pytest.mark.parametrize(
+    ("count", "member", "absent", "is_acknowledged"),
+    [(3, 1, (2, 3), False), (3, 1, (3,), True), (4, 1, (3, 4), True), (4, 3, (1, 2), False)],
+    ids=["minority", "majority", "half with the first voter", "other half"],
+)
+def test_change_needs_a_majority(change, fault, count, member, absent, is_acknowledged):
+    cluster = begin(change, count, member)
+    for other in absent:
+        cluster.cut(other)
+        fault(cluster, other)
+    client = cluster[member].client
+    for _ in range(60):
+        cluster.sync()
+        cluster.sync()
+        if client.payloads:
+            break
+        cluster[member].advance(SECOND // 2)
+    if is_acknowledged:
+        client.message(TableAnswer)
+    else:
+        client.unknown()
+
+
+@each_change
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+def test_change_waits_for_each_disk_of_its_majority(change, order):
+    cluster = begin(change)
+    cluster.cut(3)
+    cluster.stop(3)
+    cluster.settle()
+    for member in order:
+        assert not cluster[1].client.payloads
+        cluster.sync(member)
+    cluster[1].client.message(TableAnswer)
+
+
+def test_only_voter_needs_no_confirmation_of_its_new_table():
+    node = OneNode(count=1, n=1)
+    assert node.node.tables.voters.is_confirmed(node.create("carts"))
+
+
+def test_restarted_voter_says_which_tables_exist_only_after_it_has_synced_them():
+    voter = OneNode(adopts=False).connect()
+    assert voter.node.on_control(2, TablesUpdate(7, [], wanted=([DEFAULT_TABLE], []))) is None
+    for member in voter.others:
+        voter.node.confirmation.on_synced_with(member)
+    voter.advance(1)
+    assert [one.number for _, one in voter.env.sent if isinstance(one, TablesUpdated)] == [7]
+
+
+@pytest.mark.parametrize("query", [{}, {"wants_sizes": True}, {"wanted": (["carts"], [])}])
+def test_voter_that_cannot_write_responds_only_to_queries(query, monkeypatch):
+    voter = OneNode().connect()
+    monkeypatch.setattr(Store, "writable", False)
+    assert (voter.node.on_control(2, TablesUpdate(7, [], **query)) is not None) == bool(query)
