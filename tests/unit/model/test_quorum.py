@@ -5,6 +5,7 @@ import pytest
 from kvorum.model.quorum import (
     ENOUGH,
     NEVER,
+    NOT_YET,
     Durability,
     Resolution,
     disk_acks_needed,
@@ -64,3 +65,11 @@ def test_fallback_disk_makes_a_put_durable_while_its_partition_moves() -> None:
 
     assert verdict(sloppy=True) == ENOUGH
     assert verdict(sloppy=False) == NEVER
+
+
+def test_put_during_a_move_waits_for_a_disk_among_both_the_old_and_the_new_owners() -> None:
+    def verdict(on_disk: int) -> int:
+        return moving_verdict((0b0111, 0b1110), 0b1111, on_disk, 0, 0, 0, False, 2, 1)
+
+    assert [verdict(on_disk) for on_disk in (0, 0b0001, 0b1000)] == [NOT_YET] * 3
+    assert [verdict(on_disk) for on_disk in (0b1001, 0b0010)] == [ENOUGH] * 2

@@ -474,3 +474,47 @@ def test_paxos_promise_without_its_accepted_topology_is_ignored() -> None:
     deliver(world, Promise)
     assert any("topology_refused" in event for event in world.refused)
     assert not pending_indexes(world, Accept)
+
+
+def test_promises_for_an_abandoned_ballot_do_not_count_for_the_next() -> None:
+    world = bootstrapped_cluster(3)
+    world.members[1].propose()
+    deliver(world, Prepare)
+    world.pass_time(BALLOT_TIMEOUT.us)
+    world.members[1].propose()
+    deliver(world, Promise)
+    assert not pending_indexes(world, Accept)
+
+
+def test_promise_after_the_majority_does_not_start_a_second_accept_phase() -> None:
+    world = bootstrapped_cluster(3)
+    world.members[1].propose()
+    deliver(world, Prepare)
+    deliver(world, Promise)
+    assert sorted(world.messages[index][1] for index in pending_indexes(world, Accept)) == [2, 3]
+
+
+def test_voter_rejects_an_overtaken_ballot_by_naming_the_higher_one() -> None:
+    world = bootstrapped_cluster(3)
+    world.members[1].propose()
+    deliver(world, Prepare)
+    deliver(world, Promise)
+    world.members[2].propose()
+    higher = world.messages[-1][2].ballot
+    deliver(world, Prepare)
+    deliver(world, Accept)
+    responses = [(type(one), one.ballot) for _, receiver, one in world.messages if receiver == 1]
+    assert responses == [(Promise, higher)] * 2
+
+
+def test_restarted_voter_responds_to_a_waiting_proposer_once_it_has_heard_the_others() -> None:
+    world = bootstrapped_cluster(3)
+    world.crash(2)
+    world.gossip(1, 2)
+    world.members[1].propose()
+    deliver(world, Prepare)
+    assert not pending_indexes(world, Promise, sender=2)
+    world.gossip_all()
+    world.members[2].paxos.vote_if_possible()
+    world.members[2].store.sync()
+    assert pending_indexes(world, Promise, sender=2)

@@ -186,6 +186,7 @@ def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
     )
     assert_mentions(text, "user reader", "admin defects", "(allowed: read def*)")
     assert_mentions(text, "kvorum table create defects", "kvorum user set reader --admin defects")
+    assert "--resolution" not in text
     [text] = permission_errors(
         harness, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret"))
     )
@@ -264,6 +265,7 @@ def test_login_requires_a_valid_key_of_an_existing_user() -> None:
     ]:
         assert access.log_in(name, key, "10.0.0.9:5") is None
     assert harness.env.events == ["login_refused"] * 6
+    assert [detail.get("user") for _, detail in harness.env.reported[-3:]] == [None, None, OWNER]
 
 
 # HTTP routes.

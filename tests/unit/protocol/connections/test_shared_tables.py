@@ -255,3 +255,22 @@ def test_waiting_requests_return_nothing_after_a_revocation(change):
     node.advance(500_000)
     assert [wait.take()[0].status for wait in waits] == [403 if change else 200] * 2
     assert is_denied(node.shop.take()[0]) == bool(change)
+
+
+def test_listing_includes_the_records_that_have_no_source():
+    node = Teams()
+    node.owner.set(node.shared, b"#probe", b"value")
+    keys = node.shop.ask(KeysQuery(1, node.shared, b"", b"", 9)).keys
+    assert {key for key, _ in keys} == {node.own, b"#probe"}
+
+
+def test_unknown_table_needs_a_right_only_for_reading_its_changes():
+    node = Teams()
+    assert not is_denied(node.shop.get(b"no table", b"key"))
+    assert is_denied(node.shop.get(b"no table", node.one.ring.partition_range(0)[0], LEADER_SCAN))
+
+
+def test_name_that_only_resembles_a_table_of_a_consumer_is_denied_and_counted():
+    node = Teams()
+    assert is_denied(node.shop.ask(TableCreate(1, "@consumer/products")))
+    assert node.one.env.counters.not_allowed == 1

@@ -1,0 +1,41 @@
+"""Which responses complete a read, if nodes share machines or the data may be in another region."""
+
+from itertools import count
+
+from tests.support.fakes.recording import OneNode, a_record
+from tests.support.machine_topologies import machines_topology, placed_by_node
+from tests.support.members import some_topology
+from tests.support.records import BOOK
+
+
+def key_with(harness, has_wanted_owners):
+    keys = (b"%d" % number for number in count())
+    return next(key for key in keys if has_wanted_owners(harness.owners_of(key)))
+
+
+def test_two_owners_are_a_quorum_even_on_one_machine():
+    harness = OneNode(topology=placed_by_node(machines_topology(3, 2))).connect(2)
+    harness.get(key_with(harness, lambda owners: owners == (1, 2, 3)), r=2)
+    harness.answers(2, a_record(BOOK))
+    assert harness.client.found()
+
+
+def test_late_owner_and_the_fallback_on_its_machine_count_once():
+    harness = OneNode(topology=machines_topology(3, 2)).connect()
+    harness.get(harness.owned_key(), r=3)
+    while not all(map(harness.asked, (3, 4, 5, 6))):
+        assert not harness.client.payloads
+        harness.advance(1_000)
+    for member in (3, 4, 5):
+        assert not harness.client.payloads
+        harness.answers(member, a_record(BOOK))
+    assert harness.client.found()
+
+
+def test_fallback_node_reads_another_region_if_no_local_owner_responds():
+    harness = OneNode(topology=some_topology(4, 1, regions=("eu", "us"))).connect(2, 4)
+    harness.get(harness.owned_key(owned=False), r=1)
+    assert not harness.client.payloads
+    (remote,) = filter(harness.asked, (2, 4))
+    harness.answers(remote, a_record(BOOK))
+    assert harness.client.found()
