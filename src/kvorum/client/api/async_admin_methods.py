@@ -403,7 +403,7 @@ class AsyncStoreCalls(BaseClient):
             return (
                 await self.runtime.run(control_requests.make_recovery_request(without, names))
             ).epoch
-        except OutcomeUnknown:
+        except (BadRequest, OutcomeUnknown):
             # The request may have been resent to a second node while the first was applying it.
             # Nodes reconnect when they learn of a lost region, so the second node can briefly see a
             # surviving region as unreachable, and refuse a change that has been made.

@@ -17,7 +17,7 @@ from kvorum.admin.status import available_members
 from kvorum.cli import main
 from kvorum.cli.cluster import members
 from kvorum.cli.cluster.remove_region import lag_text
-from kvorum.errors import BadRequest
+from kvorum.errors import BadRequest, OutcomeUnknown
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient, SimulatedRuntime
@@ -207,8 +207,13 @@ def test_fenced_region_cannot_remove_the_surviving_regions(
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
+@pytest.mark.parametrize(("error", "code"), [(BadRequest, 1), (OutcomeUnknown, 4)])
 def test_failover_command_reports_failure_only_when_the_failover_did_not_happen(
-    start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch, is_applied: bool
+    start_cluster: StartCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    is_applied: bool,
+    error: type[Exception],
+    code: int,
 ) -> None:
     cluster = start_cluster("eu", "us")
     cluster.kill("abc")
@@ -219,10 +224,10 @@ def test_failover_command_reports_failure_only_when_the_failover_did_not_happen(
             return run(runtime, request, *arguments)
         if is_applied:
             run(runtime, request, *arguments)
-        raise BadRequest("refused by a second node")
+        raise error("refused by a second node")
 
     monkeypatch.setattr(SimulatedRuntime, "run", refuse)
-    assert kvorum("region", "failover", "us", "--yes").code == (0 if is_applied else 1)
+    assert kvorum("region", "failover", "us", "--yes").code == (0 if is_applied else code)
     if is_applied:
         client = cluster.client("d")
         assert client.recover_topology(regions=["eu"]) == client.topology.epoch
