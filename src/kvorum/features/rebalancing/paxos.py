@@ -275,9 +275,7 @@ class TopologyPaxos:
 
     def _confirming(self) -> set[int]:
         """Return this node, and the members that have reported no newer topology than it has."""
-        core = self._core
-        epochs = core.topology_sync.epochs
-        return {core.me} | {member for member in epochs if epochs[member] <= core.ring.epoch}
+        return {self._core.me} | self._core.confirmation.of_topology()
 
     def awaited(self, gone: Collection[int] = ()) -> list[Member]:
         """Return members of which one must confirm the topology first (``fork_rule.py``)."""

@@ -20,6 +20,7 @@ from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
+from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.timers import Timers
 from kvorum.storage.damage_report import DamageReport, Votes
 from kvorum.wire.messages.paxos import Accept, Ballot, PaxosMessage, Prepare, Promise
@@ -76,7 +77,7 @@ class FakeNode:
         self.env.reaches = lambda member: member not in world.unreachable
         self.when_durable = store
         self.timers = Timers(self.env)
-        self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._on_chosen)
+        self.topology_sync: Any = SimpleNamespace(spread=self._on_chosen)
         self.peer_ids: list[int] = []
         self.conditions: Any = SimpleNamespace(find=lambda actions: None)
         self.refills: Any = SimpleNamespace(
@@ -84,6 +85,7 @@ class FakeNode:
         )
         document = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(document) if document else world.founding)
+        self.confirmation = Confirmation(self.env, self.timers, self.ring, me, False)
         self.paxos = TopologyPaxos(self)
 
     def _send(self, member: int, message: PaxosMessage) -> None:
@@ -174,7 +176,7 @@ class PaxosCluster:
         """Pass the first member's topology to the second member."""
         sender, receiver = self.members[source], self.members[other]
         receiver.learn(sender.ring.topology)
-        receiver.topology_sync.epochs[source] = sender.ring.epoch
+        receiver.confirmation.epochs[source] = sender.ring.epoch
 
     def gossip_all(self) -> None:
         for source in self.members:
