@@ -18,7 +18,7 @@ from tests.compatibility.release_order import SUPPORTED
 # Names that the manual has documented, or that third-party storage engines depend on.
 NAMES = {
     "kvorum.django_cache": ("KvorumCache",),
-    "kvorum.sessions.django": ("SessionStore",),
+    "kvorum.sessions.django": ("SessionMiddleware", "SessionStore"),
     "kvorum.sessions.flask": ("Sessions",),
     "kvorum.storage.engine": (
         "Capabilities",

@@ -3,8 +3,7 @@
 The backend finds the cluster as ``kvorum.connect()`` does. Sessions are stored in the table named
 by the setting ``SESSION_KVORUM_TABLE``, by default ``django_sessions``.
 
-Django's own ``SessionMiddleware`` sets the cookie in every response that has saved the session,
-which can undo an overlapping login. Put the subclass in this module into ``MIDDLEWARE`` instead.
+Keys and cookies behave as with Django's database engine.
 """
 
 import json
@@ -13,11 +12,11 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.contrib.sessions import middleware
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.core.signing import JSONSerializer
+from django.utils.cache import patch_vary_headers
 
 import kvorum
 from kvorum.client.arguments import JSON, Codec
@@ -27,6 +26,7 @@ from kvorum.sessions import LOGIN_COOKIE_SUFFIX, Saved, SessionTable, is_valid_k
 # The prefix of values from a serializer other than Django's JSON serializer. JSON never starts with
 # this byte.
 NON_JSON_PREFIX = b"\0"
+LOGIN_FIELDS = ("_auth_user_id",)  # Where ``django.contrib.auth`` stores the user.
 
 
 @lru_cache(maxsize=1)
@@ -57,10 +57,6 @@ class SessionStore(SessionBase):
 
     _session_key: str | None
     _before: Saved | None = None  # The stored state when the session was last read or saved.
-    # Whether the browser's key was replaced by an overlapping login or logout. The response must
-    # then neither set nor delete the cookie.
-    _is_outdated = False
-    is_renewed = False  # Whether this request has ended the session or changed its key.
 
     @property
     def _table(self) -> SessionTable:
@@ -83,7 +79,6 @@ class SessionStore(SessionBase):
     def load(self) -> dict[str, Any]:
         loaded = self._table.load(self.session_key, self._end)
         if loaded is None:
-            self._is_outdated = self._table.was_replaced(self.session_key)
             # The session does not exist, so discard its key. Reusing a key that the browser may
             # have chosen would allow session fixation.
             self._session_key = None
@@ -92,64 +87,37 @@ class SessionStore(SessionBase):
         return fields
 
     def use_login_key(self, login_key: str) -> None:
-        """Continue with the session of the login cookie, if that session exists."""
-        if self.session_key is None or login_key == self.session_key:
-            return
-        loaded = self._table.load_for_cookies(self.session_key, login_key, self._end)
-        if loaded is not None and loaded[1].key == login_key:
+        """Continue with the session of the login cookie, if a late response undid that login."""
+        key = self.session_key
+        if key and self._table.load_undone_login(key, login_key, self._end, LOGIN_FIELDS):
             self._session_key = login_key
             self.modified = True  # This makes the response correct the session cookie.
-
-    def is_empty(self) -> bool:
-        """Return whether the middleware should delete the cookie."""
-        return bool(super().is_empty()) and not self._is_outdated
-
-    def flush(self) -> None:
-        self.clear()
-        self._retire(self.session_key)
-        self._session_key = None
-
-    def cycle_key(self) -> None:
-        self._get_session()
-        key = self.session_key
-        self.create()
-        self._retire(key)
-
-    async def aflush(self) -> None:
-        await sync_to_async(self.flush)()
-
-    async def acycle_key(self) -> None:
-        await sync_to_async(self.cycle_key)()
-
-    def _retire(self, key: str | None) -> None:
-        self.is_renewed, self._is_outdated = True, False
-        if key is not None:
-            self._table.retire(key)
 
     def exists(self, session_key: str | None) -> bool:
         return self._table.load(session_key, self._end) is not None
 
     def create(self) -> None:
-        self._session_key = self._get_new_session_key()
-        self._write(None, self._get_session(no_load=True))
+        fields = self._get_session(no_load=True)
+        self._before = self._table.create(self._get_new_session_key, fields, self._end)
+        self._session_key = self._before.key
         self.modified = True
 
     def save(self, must_create: bool = False) -> None:
         if self.session_key is None:
-            if self._is_outdated:
-                raise UpdateError
             return self.create()
         fields = self._get_session(no_load=must_create)
         stored = self._table.find(self.session_key)
         if must_create and stored is not None:
             raise CreateError
         if stored is None and not must_create:
+            if self._before is None and self.session_key is not None:
+                # The view has replaced the session without reading it. The database engine accepts
+                # that for an expired session, because it keeps the row.
+                return self.create()
             raise UpdateError
         # If the session was never read, for example because the view only called ``clear()``, all
         # its stored fields are replaced.
-        self._write(stored and (self._before or stored), fields)
-
-    def _write(self, before: Saved | None, fields: dict[Any, Any]) -> None:
+        before = stored and (self._before or stored)
         saved = self._table.save(self.session_key, before, fields, self._end, always=True)
         self._before = saved or before
 
@@ -163,7 +131,7 @@ class SessionStore(SessionBase):
 
 
 class SessionMiddleware(middleware.SessionMiddleware):
-    """Django's session middleware with a login cookie (see ``kvorum.sessions``)."""
+    """Django's session middleware that also takes over the login cookie of release 0.6.0."""
 
     def process_request(self, request: Any) -> None:
         super().process_request(request)
@@ -172,20 +140,15 @@ class SessionMiddleware(middleware.SessionMiddleware):
             request.session.use_login_key(login_key)
 
     def process_response(self, request: Any, response: Any) -> Any:
-        name, session = settings.SESSION_COOKIE_NAME, getattr(request, "session", None)
-        is_set_by_view = name in response.cookies
         response = super().process_response(request, response)
-        cookie = response.cookies.get(name)
-        if cookie is None or is_set_by_view or not isinstance(session, SessionStore):
-            return response
-        login_name = name + LOGIN_COOKIE_SUFFIX
-        if name not in request.COOKIES and request.COOKIES.get(login_name):
-            # The application has deleted the cookie, so the login cookie must not bring it back.
-            session.delete(request.COOKIES[login_name])
-        if session.is_renewed:
-            response.cookies[login_name] = cookie.value
-            response.cookies[login_name].update(cookie)
-        elif not cookie.value:
-            # Deleting the cookie of an expired session could undo an overlapping login.
-            del response.cookies[name]
+        login_name = settings.SESSION_COOKIE_NAME + LOGIN_COOKIE_SUFFIX
+        # After a server error, Django does not correct the session cookie.
+        if login_name in request.COOKIES and response.status_code < 500:
+            response.delete_cookie(
+                login_name,
+                path=settings.SESSION_COOKIE_PATH,
+                domain=settings.SESSION_COOKIE_DOMAIN,
+                samesite=settings.SESSION_COOKIE_SAMESITE,
+            )
+            patch_vary_headers(response, ("Cookie",))
         return response

@@ -1,4 +1,14 @@
-"""A session backend for Flask. To use it, set ``app.session_interface = Sessions()``."""
+"""A session backend for Flask. To use it, set ``app.session_interface = Sessions()``.
+
+A login or logout gives the browser a new token. Requests with the old token can still follow,
+because they were already on their way, or because the response was lost, as after a double click.
+The server cannot tell these cases apart. Such a request must therefore work, but without being
+given a token of its own, which could replace the new one in the browser:
+
+- A login leaves the old session as it was, so the old token never gains the login.
+- A logout *retires* the old token, which then has an empty session with only the CSRF token. Every
+  other change of the token counts as a logout, because any field could identify a user.
+"""
 
 import logging
 import secrets
@@ -14,7 +24,7 @@ from flask.sessions import SecureCookieSession, SessionInterface, SessionMixin
 import kvorum
 from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
 from kvorum.client.sync_client import Client
-from kvorum.errors import TRANSIENT_ERRORS, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, BadRequest, KvorumError
 from kvorum.overrides import override
 from kvorum.sessions import LOGIN_COOKIE_SUFFIX, Saved, SessionTable, is_valid_key
 
@@ -36,6 +46,7 @@ FRESH: Final = "_fresh"  # Flask-Login sets this field when a user has entered t
 # outlives the request that sets it, so looking it up does not require reading the session from the
 # cluster.
 REMEMBER: Final = "_remember"
+SAMESITE_VALUES: Final = ("Strict", "Lax", "None")
 
 logger: Final = logging.getLogger("kvorum.sessions")
 
@@ -57,13 +68,10 @@ class Session(SecureCookieSession):
         self._loader = loader
         self._load_error: KvorumError | None = None
         self.before = before  # The stored state when the session was read.
-        self.replaced = ""  # The token that ``renew`` replaced.
+        self.replaced: Saved | None = None  # The stored state that ``renew`` replaced.
         self.is_renewed = False
         self.sent_token = token  # The token in the request's cookie.
-        self.login_token = ""  # The token in the request's login cookie.
-        # Whether the request had a session whose cookie has no expiry time. An overlapping request
-        # has no reason to set such a cookie again.
-        self.has_stable_cookie = False
+        self.has_login_cookie = False
 
     @property
     def is_loaded(self) -> bool:
@@ -96,7 +104,6 @@ class Session(SecureCookieSession):
             dict.update(self, loaded[0])  # This does not mark the session as modified.
             self.before = loaded[1]
             self._token = self.before.key or self._token
-            self.has_stable_cookie = not loaded[0].get("_permanent")
         self._loader = None
 
     @property
@@ -111,8 +118,12 @@ class Session(SecureCookieSession):
         self._token = token
 
     def renew(self) -> None:
-        """Give the session a new token and invalidate the old one, to prevent session fixation."""
-        self.replaced = self.replaced or self.token
+        """Give the session a new token, to prevent session fixation.
+
+        This ends the old token's session, unless the request logs in an anonymous visitor.
+        """
+        self.load()
+        self.replaced = self.replaced or self.before
         self.token, self.before = "", None
         self.modified = self.is_renewed = True
 
@@ -160,6 +171,7 @@ class Sessions(SessionInterface):
         table: str = "sessions",
         ttl_seconds: Lifetime = 1800,
         login_fields: Iterable[str] = LOGIN_FIELDS,
+        default_samesite: str | None = "Lax",
     ) -> None:
         """Open the session table ``table``, and create it if necessary.
 
@@ -169,7 +181,16 @@ class Sessions(SessionInterface):
         A session expires ``ttl_seconds`` after the last request that used it, or up to a minute
         earlier. A permanent session uses the application's ``permanent_session_lifetime`` instead.
         A session gets a new token whenever one of its ``login_fields`` changes.
+
+        ``default_samesite`` is the cookie's SameSite attribute if ``SESSION_COOKIE_SAMESITE`` is
+        not set. None omits the attribute, as Flask's own sessions do.
         """
+        if default_samesite is not None and str(default_samesite).title() not in SAMESITE_VALUES:
+            raise BadRequest(
+                f"default_samesite must be None or one of {SAMESITE_VALUES}, "
+                f"not {default_samesite!r}"
+            )
+        self._default_samesite = default_samesite
         self._ttl_seconds = ttl_microseconds(ttl_seconds) / 1_000_000
         self._login_fields = (login_fields,) if isinstance(login_fields, str) else (*login_fields,)
         self._client = client
@@ -204,13 +225,16 @@ class Sessions(SessionInterface):
         login_token = request.cookies.get(self.get_cookie_name(app) + LOGIN_COOKIE_SUFFIX, "")
         session = Session()
         if is_valid_key(token):
-            end = partial(self._end, app)
-            session = Session(
-                token=token,
-                loader=lambda: self._open_table().load_for_cookies(token, login_token, end),
-            )
-        session.login_token = login_token
+            session = Session(token=token, loader=partial(self._load, app, token, login_token))
+        session.has_login_cookie = bool(login_token)
         return session
+
+    def _load(
+        self, app: flask.Flask, token: str, login_token: str
+    ) -> tuple[dict[str, Any], Saved] | None:
+        table, end = self._open_table(), partial(self._end, app)
+        login = table.load_undone_login(token, login_token, end, self._login_fields)
+        return login or table.load(token, end, surviving=(_csrf_field(app),))
 
     @override
     def save_session(
@@ -237,78 +261,101 @@ class Sessions(SessionInterface):
     def _store(self, app: flask.Flask, session: Session, response: flask.Response) -> None:
         """Save or delete the session, and set its cookie."""
         session.load()
-        if self._has_login_changed(session):
+        is_retired = session.before is not None and session.before.origin.was_retired
+        if is_retired and _is_remembered_user(session):
+            # Storing this user would undo the logout, which has also deleted Flask-Login's cookie.
+            # If the browser still has that cookie, the next request restores the user again.
+            del session["_user_id"], session[FRESH]
+        is_login = self._is_login(session)
+        if is_login or self._user(session) != self._stored_user(session.before):
             session.renew()
-        if not session and not session.modified:
-            return
-        # Flask-Login restores a user from its own cookie, which an overlapping logout deletes too.
-        is_login_or_logout = session.is_renewed and session.get(FRESH) is not False
-        if session.before is None and not is_login_or_logout and session.sent_token:
-            if not session.replaced and self._open_table().was_replaced(session.sent_token):
-                return  # The browser has a newer token by now, or is about to get it.
-        elif session.login_token and not session.sent_token:
-            # The application has deleted the cookie, so the login cookie must not bring it back.
-            self._open_table().delete(session.login_token)
-        name = self.get_cookie_name(app)
-        attributes: dict[str, Any] = {
+        name, replaced = self.get_cookie_name(app), session.replaced
+        if session.has_login_cookie:
+            response.delete_cookie(name + LOGIN_COOKIE_SUFFIX, **self._cookie_attributes(app))
+            response.vary.add("Cookie")
+        if session or (is_retired and session.modified):
+            if self._save(app, session, replaced.key if replaced and is_login else ""):
+                attributes = self._cookie_attributes(app)
+                expires = self.get_expiration_time(app, session)
+                response.set_cookie(name, session.token, expires=expires, **attributes)
+                response.vary.add("Cookie")
+        elif session.modified:
+            if session.token:
+                self._open_table().delete(session.token)
+            response.delete_cookie(name, **self._cookie_attributes(app))
+            response.vary.add("Cookie")
+        if replaced is not None and not replaced.has_ended:
+            erased = [field for field in replaced.stored if field != _csrf_field(app)]
+            # The previous token comes first, because only the replaced session knows it.
+            if replaced.origin.previous_key:
+                self._open_table().retire(replaced.origin.previous_key, erased)
+            if not is_login:
+                self._open_table().retire(replaced.key, erased)
+
+    def _cookie_attributes(self, app: flask.Flask) -> dict[str, Any]:
+        return {
             "path": self.get_cookie_path(app),
             "domain": self.get_cookie_domain(app),
             "secure": self.get_cookie_secure(app),
             "httponly": self.get_cookie_httponly(app),
-            "samesite": self.get_cookie_samesite(app) or "Lax",
+            "samesite": self.get_cookie_samesite(app) or self._default_samesite,
             "partitioned": self.get_cookie_partitioned(app),
         }
-        if not session:
-            if session.token:
-                self._open_table().delete(session.token)
-            if session.login_token:
-                response.delete_cookie(name + LOGIN_COOKIE_SUFFIX, **attributes)
-            response.delete_cookie(name, **attributes)
-            response.vary.add("Cookie")
-        elif self._save(app, session):
-            attributes["expires"] = self.get_expiration_time(app, session)
-            if session.is_renewed and (session.login_token or not session.has_stable_cookie):
-                # Clients without a cookie jar keep only the first or only the last Set-Cookie
-                # header, so the session cookie must be both.
-                response.set_cookie(name, session.token, **attributes)
-                response.set_cookie(name + LOGIN_COOKIE_SUFFIX, session.token, **attributes)
-            response.set_cookie(name, session.token, **attributes)
-            response.vary.add("Cookie")
-        if session.replaced:
-            self._open_table().retire(session.replaced)
 
-    def _has_login_changed(self, session: Session) -> bool:
-        """Return whether a user has logged in or out, or has entered the password again."""
-        stored = session.before.stored if session.before else {}
+    def _user(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the login fields that are set."""
+        return {name: fields[name] for name in self._login_fields if fields.get(name) is not None}
 
-        def earlier(name: str) -> Any:
-            return VALUES.decode(stored[name]) if name in stored else None
+    def _stored_user(self, saved: Saved | None) -> dict[str, Any]:
+        return self._user({name: _stored_value(saved, name) for name in self._login_fields})
 
-        if session.get(FRESH) and not earlier(FRESH):
-            return True
-        return any(session.get(name) != earlier(name) for name in self._login_fields)
+    def _is_login(self, session: Session) -> bool:
+        """Return whether a visitor has logged in, or a user has entered the password again."""
+        before = session.replaced or session.before
+        user, earlier_user = self._user(session), self._stored_user(before)
+        if user != earlier_user:
+            return not earlier_user
+        is_confirmed = bool(session.get(FRESH)) and not _stored_value(before, FRESH)
+        return is_confirmed and not session.is_renewed
 
-    def _save(self, app: flask.Flask, session: Session) -> bool:
+    def _save(self, app: flask.Flask, session: Session, previous_token: str) -> bool:
         """Write the changed fields, and return whether the response must set the cookie."""
-        before, end = session.before, partial(self._end, app)
+        table, before, end = self._open_table(), session.before, partial(self._end, app)
+        if not session.token:
+            session.token = table.create(secrets.token_urlsafe, session, end, previous_token).key
+            return True
         is_due = False
         if before is not None and self._is_prolonged_by_use(app, session):
             lifetime = end(session, 0)
             is_due = time.time() - before.at >= min(lifetime / 10, REFRESH_INTERVAL_MAX_SECONDS)
-        session.token = session.token or secrets.token_urlsafe()
         always = session.modified or is_due
-        table = self._open_table()
         is_changed = table.save(session.token, before, session, end, always) is not None
         if session.token != session.sent_token:
             return True
         # The browser has this token. Sending it again could replace the token of an overlapping
         # login, so do that only to change the cookie's expiry time.
-        if session.has_stable_cookie:
-            return session.permanent and table.find(session.token) is not None
-        return is_changed or self.should_set_cookie(app, session)
+        if _stored_value(before, "_permanent"):
+            return is_changed or self.should_set_cookie(app, session)
+        if before is not None and before.has_ended:
+            return False
+        return session.permanent and table.find(session.token) is not None
 
     def _is_prolonged_by_use(self, app: flask.Flask, session: Session) -> bool:
         return not session.permanent or bool(app.config["SESSION_REFRESH_EACH_REQUEST"])
+
+
+def _stored_value(saved: Saved | None, name: str) -> Any:
+    return VALUES.decode(saved.stored[name]) if saved and name in saved.stored else None
+
+
+def _csrf_field(app: flask.Flask) -> str:
+    """Return the field in which Flask-WTF stores its CSRF token."""
+    return str(app.config.get("WTF_CSRF_FIELD_NAME", "csrf_token"))
+
+
+def _is_remembered_user(session: Session) -> bool:
+    """Return whether Flask-Login took the user from its own cookie. A login also sets ``_id``."""
+    return "_user_id" in session and session.get(FRESH) is False and "_id" not in session
 
 
 def _is_static_file() -> bool:

@@ -266,6 +266,28 @@ def test_session_expires_at_the_configured_time(
         assert site.fields(key) == {}
 
 
+@pytest.mark.parametrize("engine_name", ["django.contrib.sessions.backends.db", KVORUM])
+def test_session_that_expires_during_a_request_is_saved(storage, django_clock, engine_name):
+    site = Site(engine_name)
+    session = site.session(site.saved(user="ann"))
+    django_clock.later(COOKIE_AGE - 10)
+    session["visits"] = 1
+    django_clock.later(20)
+    session.save()
+    assert site.fields(session.session_key) == {"user": "ann", "visits": 1}
+
+
+@pytest.mark.parametrize("engine_name", ["django.contrib.sessions.backends.db", KVORUM])
+def test_expired_session_can_be_replaced_without_reading_it(storage, django_clock, engine_name):
+    site = Site(engine_name)
+    session = site.session(site.saved(user="ann"))
+    django_clock.later(2 * COOKIE_AGE)
+    session.clear()
+    session["visits"] = 1
+    session.save()
+    assert site.fields(session.session_key) == {"visits": 1}
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_random_operations_give_the_same_results_as_the_django_database_backend(
     storage: None, seed: int

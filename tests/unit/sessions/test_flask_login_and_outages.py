@@ -34,6 +34,9 @@ VIEWS = LOGINS | {
     "stale": lambda: flask_login.login_user(User("ann"), fresh=False),
     "confirm": flask_login.confirm_login,
     "logout": flask_login.logout_user,
+    "end": lambda: flask.session.clear(),
+    "renew": lambda: flask.session.renew(),
+    "switch": lambda: flask_login.login_user(User("ben")),
     "plain": lambda: None,
 }
 
@@ -70,17 +73,57 @@ def token(browser):
     ("first", "second"),
     [*(("visit", login) for login in LOGINS), ("stale", "confirm"), ("flask_login", "logout")],
 )
-def test_login_or_logout_invalidates_the_previous_cookie(cluster, first, second):
+def test_previous_cookie_never_gains_a_login_and_is_empty_after_the_logout(cluster, first, second):
     app = make_app()
     browser, other = app.test_client(), app.test_client()
     browser.get("/visit")
     browser.get(f"/{first}")
     other.set_cookie("session", token(browser))
+    before = other.get("/").json
     browser.get(f"/{second}")
-    assert other.get("/").json == {}
+    assert other.get("/").json == ({} if second in ("clear", "logout") else before)
     fields = browser.get("/").json
     assert ("ann" in fields.values()) == (second != "logout")
     assert ("language" in fields) == (second != "clear")
+    browser.get("/end")
+    assert other.get("/").json == {}
+
+
+@pytest.mark.parametrize("ending", ["logout", "end", "renew", "switch"])
+def test_ending_a_session_ends_all_its_earlier_tokens(cluster, ending):
+    browser, tokens = make_app().test_client(), set()
+    for view in ("visit", "stale", "confirm"):
+        browser.get(f"/{view}")
+        tokens.add(token(browser))
+    assert len(tokens) == 3
+    browser.get(f"/{ending}")
+    for each in tokens:
+        browser.set_cookie("session", each)
+        assert browser.get("/").json == {}
+
+
+@pytest.mark.parametrize(
+    ("options", "configured", "expected"),
+    [
+        ({}, None, "Lax"),
+        ({"default_samesite": None}, None, None),
+        ({"default_samesite": "Strict"}, None, "Strict"),
+        ({"default_samesite": None}, "Strict", "Strict"),
+        ({}, "None", "None"),
+    ],
+)
+def test_samesite_follows_the_setting_and_then_the_default(cluster, options, configured, expected):
+    app = make_app(**options)
+    app.config["SESSION_COOKIE_SAMESITE"] = configured
+    browser = app.test_client()
+    browser.get("/visit")
+    assert browser.get_cookie("session").same_site == expected
+
+
+@pytest.mark.parametrize("value", ["loose", "", False])
+def test_invalid_default_samesite_is_refused_at_startup(cluster, value):
+    with pytest.raises(kvorum.BadRequest, match="default_samesite"):
+        Sessions(default_samesite=value)
 
 
 def test_session_token_changes_only_when_the_login_fields_change(cluster):
@@ -133,8 +176,9 @@ def test_request_that_was_sent_before_a_logout_does_not_restore_a_remembered_use
     cookies = [browser.get_cookie(name) for name in ("session", "remember_token")]
     browser.get("/logout")
     header = "; ".join(f"{cookie.key}={cookie.value}" for cookie in cookies)
-    late = app.test_client(use_cookies=False).get("/me/", headers={"Cookie": header})
-    assert "Set-Cookie" not in late.headers
+    for _ in range(2):
+        late = app.test_client(use_cookies=False).get("/me/", headers={"Cookie": header})
+        assert "Set-Cookie" not in late.headers
 
 
 @pytest.mark.parametrize("position", [0, -1])

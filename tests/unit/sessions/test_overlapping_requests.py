@@ -1,10 +1,11 @@
-"""Two overlapping requests of one browser never undo a login or a logout, in any interleaving.
+"""Two overlapping requests of one browser in every interleaving, where the manual makes a promise.
 
 Both requests are sent with the same cookies. Each then has three steps: its view runs, its session
 is saved, and its response reaches the browser's cookie jar.
 """
 
 from contextvars import copy_context
+from copy import copy
 from email.message import Message
 from http.cookiejar import CookieJar
 from itertools import combinations
@@ -14,12 +15,10 @@ from urllib.request import Request
 import flask
 import pytest
 from django.contrib.sessions.exceptions import SessionInterrupted
-from django.contrib.sessions.middleware import SessionMiddleware as DjangosOwnMiddleware
 from django.http import HttpResponse
 from django.test import RequestFactory
 
 import tests.unit.sessions.test_django  # noqa: F401 (configures Django)
-from kvorum.sessions import REPLACED_SECONDS
 from kvorum.sessions.django import SessionMiddleware
 from kvorum.sessions.flask import Sessions
 from kvorum.testing import Cluster
@@ -65,8 +64,8 @@ class FlaskSite:
 
 
 class DjangoSite:
-    def __init__(self, middleware=SessionMiddleware):
-        self.middleware = middleware(lambda request: None)
+    def __init__(self):
+        self.middleware = SessionMiddleware(lambda request: None)
 
     def serve(self, cookies, view):
         """Yield after the view, and then the Set-Cookie headers."""
@@ -149,30 +148,30 @@ class Browser:
         return fields
 
 
-def browser_with(site, past):
-    browser = Browser(site)
-    if past != "nothing":
-        browser.visit(fill_cart)
-    if past == "expired session":
-        for cookie in browser.jar:
-            cookie.value = cookie.value[::-1]
-    return browser
+def browser_with_cart(site):
+    return Browser(site).visit(fill_cart)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("other", ["read", "write", "login"])
-@pytest.mark.parametrize("past", ["nothing", "expired session", "cart"])
-@pytest.mark.parametrize("name", SITES)
-def test_overlapping_request_never_undoes_a_login(cluster, name, past, other):
-    site = SITES[name]()
-    view = {"read": read, "write": write, "login": site.login}[other]
+def renew_and_log_in(session):
+    session.renew()
+    session["name"] = 7
+
+
+@pytest.mark.parametrize("other", [read, write, None])
+@pytest.mark.parametrize(
+    ("login", "field"), [(FlaskSite.login, "user_id"), (renew_and_log_in, "name")]
+)
+def test_overlapping_request_does_not_undo_the_login_of_a_flask_session(
+    cluster, login, field, other
+):
+    site = FlaskSite()
     for order in ORDERS:
-        browser = browser_with(site, past).overlap(site.login, view, order)
+        browser = browser_with_cart(site).overlap(login, other or login, order)
         fields = browser.fields()
-        assert fields.get("user_id") == 7, order
-        if past == "cart" and other != "login":
+        assert fields.get(field) == 7, order
+        if other or field == "user_id":
             assert fields["cart"] == ["book"], order
-        assert "user_id" not in browser.visit(site.logout).fields(), order
+        assert browser.visit(site.clear).fields() == {}, order
 
 
 @pytest.mark.long
@@ -183,12 +182,12 @@ def test_overlapping_request_never_undoes_a_logout(cluster, name, logout, other)
     site = SITES[name]()
     view = {"read": read, "write": write, "logout": site.logout}[other]
     for order in ORDERS:
-        browser = browser_with(site, "cart").visit(site.login)
+        browser = browser_with_cart(site).visit(site.login)
         thief = Browser(site)
         for cookie in browser.jar:
             thief.jar.set_cookie(cookie)
         assert "user_id" not in browser.overlap(getattr(site, logout), view, order).fields(), order
-        assert thief.fields() == {}, order
+        assert thief.fields().keys() <= {"last_search", "_permanent"}, order
 
 
 @pytest.mark.long
@@ -196,37 +195,50 @@ def test_overlapping_request_never_undoes_a_logout(cluster, name, logout, other)
 def test_login_and_logout_after_an_overlapping_pair_of_them_both_work(cluster, name):
     site = SITES[name]()
     for order in ORDERS:
-        browser = browser_with(site, "cart").overlap(site.login, site.clear, order)
+        browser = browser_with_cart(site).overlap(site.login, site.clear, order)
         assert "user_id" not in browser.visit(site.clear).fields(), order
         assert browser.visit(site.login).fields()["user_id"] == 7, order
 
 
-@pytest.mark.parametrize("other", [read, write])
-def test_djangos_own_middleware_keeps_a_login_if_responses_arrive_as_they_are_saved(cluster, other):
-    site = DjangoSite(DjangosOwnMiddleware)
-    for order in ORDERS:
-        saves = [[step for step in range(6) if order[step] == number][1] for number in (0, 1)]
-        if order[-1] == order[max(saves)]:
-            fields = browser_with(site, "cart").overlap(site.login, other, order).fields()
-            assert (fields.get("user_id"), fields.get("cart")) == (7, ["book"]), order
-
-
 @pytest.mark.parametrize("name", SITES)
-def test_browser_that_missed_the_response_to_its_login_recovers(cluster, clock, name):
+def test_browser_that_missed_the_response_to_its_login_recovers_at_once(cluster, name):
     site = SITES[name]()
-    browsers = [browser_with(site, "cart") for _ in range(2)]
+    browsers = [browser_with_cart(site) for _ in range(2)]
     for browser in browsers:
         step = browser.send(site.login)
         step(), step()
     assert browsers[0].visit(site.login).fields()["user_id"] == 7
-    clock.later(REPLACED_SECONDS + 1)
     assert browsers[1].visit(write).fields()["last_search"] == "lamp"
 
 
+def test_field_that_is_saved_after_a_logout_stays_out_of_the_next_session(cluster):
+    site = FlaskSite()
+    browser = browser_with_cart(site).visit(site.login)
+    slow, logout = browser.send(write), browser.send(site.clear)
+    slow(), logout(), logout(), slow()
+    assert browser.fields() == {}
+    assert browser.visit(fill_cart).fields() == {"cart": ["book"]}
+
+
+@pytest.mark.parametrize(
+    ("current", "user"),
+    [("same", 7), ("unknown", 7), ("anonymous", 7), ("other user", 8), ("deleted", None)],
+)
 @pytest.mark.parametrize("name", SITES)
-def test_login_cookie_does_not_restore_a_session_whose_cookie_was_deleted(cluster, name):
+def test_login_cookie_of_an_earlier_release_is_used_once_and_deleted(cluster, name, current, user):
     site = SITES[name]()
-    browser = Browser(site).visit(site.login)
-    cookie, _login_cookie = sorted(browser.jar, key=lambda each: each.name)
-    browser.jar.clear(cookie.domain, cookie.path, cookie.name)
-    assert "user_id" not in browser.visit(write).fields()
+    field = "_auth_user_id" if name == "django" else "user_id"
+    browser = Browser(site).visit(lambda session: session.update({field: 7}))
+    [cookie] = browser.jar
+    login_cookie = copy(cookie)
+    login_cookie.name += "_login"
+    if current == "unknown":
+        cookie.value = cookie.value[::-1]
+    elif current != "same":
+        browser.jar.clear()
+        fields = {"anonymous": {"cart": []}, "other user": {field: 8}, "deleted": {}}[current]
+        browser.visit(lambda session: fields and session.update(fields))
+    browser.jar.set_cookie(login_cookie)
+    assert browser.fields().get(field) == user
+    assert login_cookie.name not in [each.name for each in browser.jar]
+    assert browser.visit(write).fields().get(field) == user
