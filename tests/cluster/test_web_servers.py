@@ -12,6 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
+from threading import Event
+from urllib.error import HTTPError
+from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 import pytest
 
@@ -19,6 +22,7 @@ import kvorum
 from kvorum.server.tls.certificates import new_cluster
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.requirements import requires
+from tests.support.waiting import wait_until
 
 APP = Path(__file__).resolve().parent.parent / "support" / "processes" / "web_app.py"
 USERS = [f"user{number}" for number in range(8)]
@@ -61,10 +65,12 @@ def gunicorn(descriptor: int, *options: str) -> list[str]:
 def serving(cluster: RunningCluster, folder: Path, server, *options: str, **variables: str):
     """Run a web server, and yield its port. Requests wait in the backlog until it has started."""
     shutil.copy(APP, folder)
-    environment = os.environ | variables
-    environment |= {"KVORUM_NODES": cluster.addresses[0], "KVORUM_SECURE": cluster.secure}
+    environment = os.environ | {
+        "KVORUM_NODES": cluster.addresses[0],
+        "KVORUM_SECURE": cluster.secure,
+    }
     # gunicorn creates its sockets in these directories.
-    environment |= {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)}
+    environment |= {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)} | variables
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         process = subprocess.Popen(
@@ -142,3 +148,47 @@ def test_asyncio_client_works_in_forked_workers(node, tmp_path, before_fork):
     variables = {"CONNECT_ASYNC_CLIENT_AT_IMPORT": before_fork}
     with serving(node, tmp_path, gunicorn, *options, **variables) as port:
         check_requests(node, port, tmp_path.name)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_sessions_cause_no_error_page_while_nodes_are_killed_in_turn(tmp_path):
+    shutil.copy(APP.with_name("session_app.py"), tmp_path)
+    statuses, lost_visits, finished = [], [], Event()
+
+    def browse(url: str) -> None:
+        browser, visits = build_opener(ProxyHandler({}), HTTPCookieProcessor()), 0
+        while not finished.wait(0.01):
+            try:
+                response = browser.open(url, timeout=90)
+            except HTTPError as error:
+                response = error
+            with response:
+                statuses.append(response.status)
+                if response.status == 200:
+                    before, visits = visits, int(response.read())
+                    if visits <= before:
+                        lost_visits.append((url, before, visits))
+
+    def serve_more_requests() -> None:
+        goal = len(statuses) + 150
+        wait_until(lambda: len(statuses) >= goal, "the requests have stopped", 120)
+
+    options = ("-k", "gthread", "--threads", "4", "session_app:wsgi")
+    with running_cluster(3) as cluster, ThreadPoolExecutor(8) as pool:
+        nodes = ",".join(cluster.addresses)
+        with serving(cluster, tmp_path, gunicorn, *options, KVORUM_NODES=nodes) as port:
+            urls = [f"http://127.0.0.1:{port}/{name}" for name in ("flask", "django") * 4]
+            browsers = pool.map(browse, urls)
+            try:
+                for name in "abcabc":
+                    serve_more_requests()
+                    cluster.kill(name)
+                    serve_more_requests()
+                    cluster.restore_all_nodes()
+            finally:
+                finished.set()
+                list(browsers)
+    sys.stdout.write(f"{len(statuses)} requests\n")
+    assert [status for status in statuses if status != 200] == []
+    assert lost_visits == []
