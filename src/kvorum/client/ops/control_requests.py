@@ -107,7 +107,7 @@ class ControlRequest(Request[Answer]):
         """``query`` needs a field ``table_id`` if ``table`` is given."""
         Request.__init__(self, table, key, query.is_repeatable)
         self.target = target
-        self.hedge_delay_us = query.hedge_delay.us if query.hedge_delay else CONTROL_HEDGE_DELAY_US
+        self.hedge_delay_us = query.hedge_delay_us or CONTROL_HEDGE_DELAY_US
         self.is_write = query.changes_state
         self.waits_for_link = query.has_large_response
         self.query: Any = query

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from kvorum.durations import LONG_POLL_HEDGE
+from kvorum.overrides import override
 from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
@@ -44,7 +45,19 @@ class LogState(IntEnum):
     NO_LOG = 4  # The node keeps its data in memory only.
 
 
-class LogQuery(ReadRequest, tag=220):
+class LogRequest(ReadRequest):
+    """Base class of the requests that read the write-ahead log."""
+
+    has_large_response = True
+
+    @property
+    @override
+    def hedge_delay_us(self) -> int:
+        # The node waits for Raft or for the background budget. A repetition would only add load.
+        return LONG_POLL_HEDGE.us
+
+
+class LogQuery(LogRequest, tag=220):
     """Client to node: requests the end of the log, and asks the node to keep the log.
 
     The node responds with ``LogAnswer`` once it has applied the Raft entries that it has now.
@@ -59,10 +72,6 @@ class LogQuery(ReadRequest, tag=220):
     disk: DiskMark | None = None  # From an earlier response.
     # Asks the node to tell all readers that somebody is waiting for their next restore point.
     wants_save: bool = False
-
-    has_large_response = True
-    # The node waits for Raft or for the background budget. A repetition would only add load.
-    hedge_delay = LONG_POLL_HEDGE
 
 
 class LogAnswer(ClientAnswer, tag=221):
@@ -87,16 +96,12 @@ class LogAnswer(ClientAnswer, tag=221):
     counts_machines: dict[int, bool] = {}  # As in ``HashesAnswer``.
 
 
-class FramesQuery(ReadRequest, tag=222):
+class FramesQuery(LogRequest, tag=222):
     """Client to node: requests the frames between two positions, as background work."""
 
     request: int
     after: LogPosition
     until: LogPosition
-
-    has_large_response = True
-    # The node waits for Raft or for the background budget. A repetition would only add load.
-    hedge_delay = LONG_POLL_HEDGE
 
 
 class FramesAnswer(ClientAnswer, tag=223):

@@ -13,7 +13,6 @@ from typing import ClassVar
 
 import msgspec
 
-from kvorum.durations import Duration
 from kvorum.overrides import override
 
 
@@ -34,9 +33,6 @@ class ClientRequest(Message):
     # Whether the node chooses the size of the response. The caller's timeout cannot allow for that
     # size, so the client extends the timeout while a slow transfer advances.
     has_large_response: ClassVar[bool] = False
-    # How long a responsive node may take before the client repeats the request on another node.
-    # None selects the client's default.
-    hedge_delay: ClassVar[Duration | None] = None
 
     @property
     def changes_state(self) -> bool:
@@ -52,6 +48,11 @@ class ClientRequest(Message):
     def is_long_poll(self) -> bool:
         """Whether a healthy node may hold the response back until something changes."""
         return False
+
+    @property
+    def hedge_delay_us(self) -> int:
+        """How long a responsive node may take before the request is repeated. 0 is the default."""
+        return 0
 
 
 class ReadRequest(ClientRequest):

@@ -6,6 +6,7 @@ tools and joining nodes connect as clients, and can send a membership change to 
 
 from kvorum.durations import MEMBER_CHANGE_HEDGE
 from kvorum.model.cluster.topology import Word
+from kvorum.overrides import override
 from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, Message
 
 
@@ -31,7 +32,11 @@ class MembershipRequest(ChangeRequest):
 
     # A node responds with success if its topology already contains the change.
     is_repeatable = True
-    hedge_delay = MEMBER_CHANGE_HEDGE
+
+    @property
+    @override
+    def hedge_delay_us(self) -> int:
+        return MEMBER_CHANGE_HEDGE.us
 
 
 class JoinQuery(MembershipRequest, tag=104):
