@@ -124,10 +124,7 @@ SAFETY: Final = {
             "backup/stores/leases.py",
             "exists _renew is_held _is_stale require_held require_held_for_deletion _holders",
         ),
-        [
-            "conformance/backup_locations/test_bucket_faults.py",
-            "unit/backup/test_bucket_leases.py",
-        ],
+        ["unit/backup/test_bucket_leases.py"],
     ),
     "read and write quorums": Area(
         [

@@ -56,6 +56,7 @@ from kvorum.wire.framing import (
     PUT_OK,
     REFUSED,
     SYNC_ACK,
+    UNKNOWN,
 )
 from kvorum.wire.messages import Message, TableCreate, TablesUpdate, TablesUpdated
 from kvorum.wire.messages.gossip import TopologyPush
@@ -145,6 +146,7 @@ class RecordingPort(ClientChannel):
 
     def unknown(self) -> Unknown:
         """Take the only pending response, which must report an unknown outcome."""
+        assert [payload[0] for payload in self.payloads] == [UNKNOWN], self.payloads
         outcome = self.outcome()
         assert isinstance(outcome, Unknown), outcome
         return outcome

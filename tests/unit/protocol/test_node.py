@@ -280,6 +280,7 @@ def test_action_waits_for_a_sync_only_if_a_write_is_not_on_disk() -> None:
     harness, done = OneNode(), []
     harness.sync()
     harness.node.when_durable.then(lambda: done.append("before"))
+    assert done == ["before"]
     harness.hold()
     harness.node.when_durable.then(lambda: done.append("after"))
     harness.end_turn().node.on_durable()

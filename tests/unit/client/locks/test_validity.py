@@ -160,6 +160,22 @@ def test_write_in_an_outage_ends_with_the_lease(cluster, client, renewals):
     assert renewals[0]() is None
 
 
+def test_single_attempt_gets_a_free_lock_although_its_node_dies_during_the_write(cluster, client):
+    lock, run = client.lock("job"), client.runtime.run
+
+    def kill_and_run(request):
+        if isinstance(request, Put):
+            cluster.kill(node, at_once=True)
+        return run(request)
+
+    for node in "abc":
+        client.runtime.run = kill_and_run
+        assert lock.acquire(blocking=False)
+        client.runtime.run = run
+        lock.release()
+        cluster.start(node)
+
+
 def test_forked_child_does_not_hold_the_lease_of_its_parent(client, monkeypatch):
     lease, parent = acquired(client), os.getpid()
     with monkeypatch.context() as child:
@@ -180,5 +196,5 @@ def test_waiter_that_takes_its_turn_keeps_the_rest_of_the_queue(client, monkeypa
 def test_client_forgets_observed_leases_only_to_make_room_for_another(monkeypatch):
     monkeypatch.setattr(observed_versions, "LEASES_MAX", 2)
     seen = ObservedVersions()
-    ages = [seen.unchanged_for_us(LOCKS, key, "version", now) for now, key in enumerate("abaca")]
-    assert ages == [0, 0, 2, 0, 0]
+    ages = [seen.unchanged_for_us(LOCKS, key, "version", now) for now, key in enumerate("ababca")]
+    assert ages == [0, 0, 2, 2, 0, 0]

@@ -1,21 +1,18 @@
 """Which responses complete a read, if nodes share machines or the data may be in another region."""
 
-from itertools import count
+from msgspec.structs import replace
 
 from tests.support.fakes.recording import OneNode, a_record
-from tests.support.machine_topologies import machines_topology, placed_by_node
+from tests.support.machine_topologies import machines_topology
 from tests.support.members import some_topology
 from tests.support.records import BOOK
 
 
-def key_with(harness, has_wanted_owners):
-    keys = (b"%d" % number for number in count())
-    return next(key for key in keys if has_wanted_owners(harness.owners_of(key)))
-
-
 def test_two_owners_are_a_quorum_even_on_one_machine():
-    harness = OneNode(topology=placed_by_node(machines_topology(3, 2))).connect(2)
-    harness.get(key_with(harness, lambda owners: owners == (1, 2, 3)), r=2)
+    topology = machines_topology(3, 2)
+    entries = tuple(replace(one, owners=(1, 2, 3), fallbacks=(5,)) for one in topology.partitions)
+    harness = OneNode(topology=replace(topology, partitions=entries)).connect(2)
+    harness.get(r=2)
     harness.answers(2, a_record(BOOK))
     assert harness.client.found()
 
