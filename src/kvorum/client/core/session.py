@@ -1066,6 +1066,11 @@ class ClientSession(PendingRequests):
                 # Report what a node has said, and do not blame the last node that was tried, which
                 # may have had only a moment to respond.
                 text = f"not served within {seconds:g} s: {reason}"
+            elif has_responded and failures.timed_out:
+                text = (
+                    f"not served within {seconds:g} s, although {connection.address} has responded "
+                    "meanwhile; check kvorum status"
+                )
         elif request.state is State.BLOCKED:
             text = f"an earlier write of the same key was not answered within {seconds:g} s"
         else:
