@@ -138,6 +138,13 @@ STAGES = (
         background=True,
     ),
     Stage(
+        "outages",
+        Tier.CI,
+        commands=(("python", "-m", "tests.outages"),),
+        compiled=True,
+        background=True,
+    ),
+    Stage(
         "machine-costs",
         Tier.CI,
         commands=(("python", "-m", "tests.costs", "--machines"),),

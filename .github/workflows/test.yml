@@ -22,7 +22,7 @@ jobs:
           - install golden cluster compatibility docs
           - processes
           - drill figures benchmarks compiled other-pythons
-          - seeds all-seeds costs machine-costs
+          - seeds all-seeds costs machine-costs outages
           - kubernetes
     runs-on: ubuntu-24.04
     timeout-minutes: 45

@@ -13,8 +13,8 @@ READ: Final = Quorum(2)
 WRITE: Final = Quorum(2, writes=True)
 WRITE_ONE: Final = Quorum(1, writes=True)
 LISTING: Final = Quorum(2, sloppy=False, everywhere=True)
-# A consumer's lease is in an atomic table, and its changes can be in any partition.
-CONSUMER: Final = (Role.SOME_LEADER, LISTING, WRITE._replace(moves=True))
+# A consumer's lease is in an atomic table, and it writes a receipt beside each changed key.
+CONSUMER: Final = (Role.SOME_LEADER, Quorum(2, sloppy=False), WRITE._replace(moves=True))
 
 Action = Callable[[Any, str], object]  # The arguments are a table and its key.
 
@@ -166,7 +166,7 @@ CALLS: Final = (
     on("atomic", "set", Role.LEADER, replace()),
     on("atomic", "add", Role.LEADER, lambda table, key: table.add(key)),
     on("atomic", "range", Role.LEADER, read_range),
-    on("atomic", "items", Role.ALL_LEADERS, listing("items")),
+    on("atomic", "items", Role.ATOMIC_LISTING, listing("items")),
     Call("lock, one attempt", (Role.LEADER,), lambda app: lock(app, blocking=False)),
     Call("lock", (Role.LEADER,), lambda app: lock(app, timeout=TIMEOUT_SECONDS), waits=True),
     Call("locked", (Role.LEADER,), lambda app: app.client.lock(app.keys["locks"]).locked()),

@@ -3,12 +3,15 @@
 from collections.abc import Callable
 from typing import Any, Final
 
+import kvorum
 from tests.outages.application import Application, Call, WrongResult, expect
 from tests.outages.cluster import DynamoDBError
 from tests.outages.rule import Need, Role
 
 ORDERS: Final = {"TableName": "orders"}  # It has a stream.
 PEOPLE: Final = {"TableName": "people"}  # It has a global secondary index.
+ARTICLES: Final = {"TableName": "articles"}  # It has a vector index.
+VECTOR: Final = [{"N": "1"}]
 ITEM: Final = (Role.LEADER, Role.DESCRIPTION)
 CATALOG: Final = (Role.CATALOG,)
 
@@ -43,7 +46,7 @@ def equals(attribute: str, value: str) -> dict[str, Any]:
 
 
 def prepare(app: Application) -> None:
-    """Create both tables, and write one item to each."""
+    """Create the tables, and write one item to each."""
     stream = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
     index = {
         "IndexName": "by-city",
@@ -60,6 +63,17 @@ def prepare(app: Application) -> None:
     app.dynamodb("PutItem", **ORDERS, Item=key(app))
     app.dynamodb("PutItem", **person(app))
     app.saved["stream"] = created["TableDescription"]["LatestStreamArn"]
+    if kvorum.__version__ == "0.5.0":
+        return  # That release has no vector indexes.
+    vectors = {
+        "IndexName": "similar",
+        "VectorAttribute": {"AttributeName": "embedding"},
+        "Dimensions": len(VECTOR),
+        "DistanceFunction": "EUCLIDEAN",
+        "Projection": {"ProjectionType": "ALL"},
+    }
+    app.dynamodb("CreateTable", **ARTICLES, **schema(), VectorIndexes=[vectors])
+    app.dynamodb("PutItem", **ARTICLES, Item={**key(app), "embedding": {"L": VECTOR}})
 
 
 def use_all_tables(app: Application) -> None:
@@ -118,6 +132,12 @@ CALLS: Final = (
         "Items",
     ),
     call("Scan", (Role.ALL_LEADERS,), lambda _: ORDERS, "Items"),
+    call(
+        "SearchVectors",
+        (Role.SOME_LEADER,),
+        lambda _: {**ARTICLES, "IndexName": "similar", "SearchVector": VECTOR, "TopK": 1},
+        "SearchResults",
+    ),
     call("BatchGetItem", ITEM, lambda app: {"RequestItems": {"orders": {"Keys": [key(app)]}}}),
     call(
         "BatchWriteItem",

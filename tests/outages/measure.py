@@ -59,7 +59,7 @@ def measure(pattern: str) -> Iterator[Cell]:
             app.client.close()
             for situation in situations:
                 rule, chosen = Rule(situation, placement), selected[situation]
-                results = _in_copy(partial(_run_situation, app, situation, chosen))
+                results = in_copy(partial(_run_situation, app, situation, chosen))
                 for call, result in zip(chosen, results, strict=True):
                     objection = rule.objection(call.needs, call.waits, result)
                     yield Cell(cell_name(situation, call), result, objection)
@@ -74,7 +74,7 @@ def _run_situation(app: Application, situation: Situation, chosen: list[Call]) -
         app.use_all_tables()
         dynamodb_calls.use_all_tables(app)
     app.cluster.inject(situation)
-    return [_in_copy(partial(_run_call, app, situation, call)) for call in chosen]
+    return [in_copy(partial(_run_call, app, situation, call)) for call in chosen]
 
 
 def _run_call(app: Application, situation: Situation, call: Call) -> Result:
@@ -95,7 +95,7 @@ def _run_call(app: Application, situation: Situation, call: Call) -> Result:
     return Result(outcome, (cluster.now - began) / 1e6, cluster.with_node_names(text))
 
 
-def _in_copy(job: Callable[[], T]) -> T:
+def in_copy(job: Callable[[], T]) -> T:
     """Run a job in a forked process, and return its result."""
     reader, writer = os.pipe()
     if not (child := os.fork()):

@@ -60,6 +60,7 @@ class Role(Enum):
     CATALOG = auto()  # The same for the descriptions of DynamoDB tables.
     SOME_LEADER = auto()  # The same for a partition that the caller cannot choose.
     ALL_LEADERS = auto()
+    ATOMIC_LISTING = auto()  # In each partition, a majority of owners that are not catching up.
     LOG = auto()  # An owner of the key that knows which of its log entries are committed.
     DESCRIPTION = auto()  # A node that has seen the description of a DynamoDB table.
     CONTROLLER = auto()  # A majority of the voters, which must not have forgotten their votes.
@@ -117,7 +118,13 @@ class Rule:
                 voters = set(placement.voters)
                 return _available(2 * len(voters & self._reachable) > len(voters))
             case Role.CONTROLLER:
-                return _available(self._has_leader(Partition(placement.voters, "")))
+                voters = set(placement.voters)
+                has_majority = 2 * len(voters & self._with_data) > len(voters)
+                return _available(has_majority and not self._awaits_votes, has_majority)
+            case Role.ATOMIC_LISTING:
+                # A node that has crashed catches up only when it has reached all other owners.
+                is_catching_up = self._situation.restarted and self._situation.dead
+                return min(self._meets(Role.ALL_LEADERS), _available(not is_catching_up, True))
             case Role.LOG:
                 has_leaders = all(map(self._has_leader, placement.partitions))
                 return _available(has_leaders, not self.misses_earlier_writes)
@@ -154,6 +161,18 @@ class Rule:
         return owners <= self._reachable or 2 * len(owners & self._with_data) > len(owners)
 
     @property
+    def _awaits_votes(self) -> bool:
+        """Whether a node is reachable, but does not vote while it waits for a dead one.
+
+        After a crash that lasts for seconds, and with a new disk until the dead node returns. The
+        other nodes cannot tell how long, so requests wait as for any election.
+        """
+        situation = self._situation
+        return bool(
+            situation.dead and (situation.new_disk or (situation.restarted and situation.sudden))
+        )
+
+    @property
     def misses_earlier_writes(self) -> bool:
         return self._with_data.isdisjoint(self._placement.key.owners)
 
@@ -167,20 +186,24 @@ class Rule:
         if result.outcome == STALE:
             is_allowed = available and self.misses_earlier_writes
             return "" if is_allowed else "returns a wrong result"
+        if result.outcome == WARNED and needs == (Role.METADATA,):
+            return ""  # A node may list what it knows, if it says that the list can be wrong.
         if result.outcome in (OK, WARNED):
             return "" if available else "succeeds without the nodes that it needs"
         if result.outcome == UNKNOWN and self._waits_for_silent_node(needs):
             return ""
         if available is Available.YES:
             return "fails although the nodes that it needs are reachable"
-        if result.outcome not in self._true_causes(needs):
+        # A change of the membership reports missing voters with an error that is never retried.
+        names_voters = Role.CONTROLLER in needs and "voters" in result.text
+        if result.outcome not in self._true_causes() and not names_voters:
             return "fails with an error that does not name the cause"
         blamed = " ".join(name for phrase in BLAME for name in re.findall(phrase, result.text))
         if self._reachable.intersection(re.findall(r"\w+", blamed)):
             return "blames a healthy node"
         # A node that has only just become silent, or that the client alone misses, may yet respond.
         may_wait = waits or situation.sudden or not self._reachable
-        if result.seconds >= 0.9 * TIMEOUT_SECONDS and not may_wait:
+        if result.seconds >= 0.9 * TIMEOUT_SECONDS and not (may_wait or self._awaits_votes):
             return "retries until the timeout, although that cannot help"
         return ""
 
@@ -191,10 +214,10 @@ class Rule:
         stays = any(isinstance(one, Quorum) and one.writes and not one.moves for one in needs)
         return situation.sudden and is_silent and stays
 
-    def _true_causes(self, needs: tuple[Need, ...]) -> tuple[str, ...]:
+    def _true_causes(self) -> tuple[str, ...]:
         causes = TOO_FEW_NODES if self._reachable else ("NoNodeReachable",)
         if not self._with_data:
-            causes += ("Overloaded",)  # A node says this while it waits for the tables or users.
-        # A change of the membership can still take effect when the voters return.
-        may_be_unknown = self._situation.sudden or Role.CONTROLLER in needs
+            # A node refuses requests or connections while it waits for the tables or the users.
+            causes += ("Overloaded",) + ("NoNodeReachable",) * self._situation.shape.has_users
+        may_be_unknown = self._situation.sudden or self._awaits_votes
         return (*causes, UNKNOWN) if may_be_unknown else causes

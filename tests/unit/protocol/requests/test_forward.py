@@ -221,6 +221,21 @@ def test_forwarded_request_fails_at_its_deadline(kind: str, sent: bool) -> None:
     assert port.take() == [], "expired requests are not sent"
 
 
+@pytest.mark.parametrize("outage_us", [0, DEADLINE_US])
+def test_request_waits_for_unreachable_owners_only_early_in_an_outage(outage_us: int) -> None:
+    outsider = Outsider()
+    harness = outsider.harness
+    harness.advance(1)
+    for member in harness.others:
+        harness.disconnect(member)
+    harness.advance(outage_us)
+    harness.put(key=outsider.key, sloppy=0)
+    for _ in range(20):
+        harness.advance(50_000)
+    outcomes = [type(outcome) for _, outcome in harness.client.outcomes()]
+    assert outcomes == ([Refusal] if outage_us else [])
+
+
 def test_forwarder_rejects_frame_that_is_not_a_response() -> None:
     with pytest.raises(FrameInvalid, match="kind 48"):
         Outsider().forwarder.on_response(b"\x30" + bytes(20))

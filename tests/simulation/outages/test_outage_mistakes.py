@@ -1,0 +1,75 @@
+"""The table of outages notices faults that cost availability, both by its rule and by its file."""
+
+import inspect
+import re
+import textwrap
+
+import pytest
+
+from kvorum.client.core.session import ClientSession
+from kvorum.client.follow.worker import Worker
+from kvorum.client.locks.lease import Lease
+from kvorum.protocol.requests.forward import Forwarder
+from kvorum.protocol.requests.quorum_read import QuorumRead
+from kvorum.protocol.requests.replica_set import ReplicaSet
+from tests.outages.__main__ import main
+
+pytestmark = [pytest.mark.pure, pytest.mark.long]
+
+# The cell that shows the mistake, the class and its method, and the right and the wrong code.
+MISTAKES = {
+    "a write with w=1 needs a read quorum": (
+        "3 nodes, two dead: map-w1 update",
+        (QuorumRead, "_on_shortage", "if not may_lower:", "if True:"),
+    ),
+    "a read needs both of two machines": (
+        "2 machines, first dead: siblings get",
+        (ReplicaSet, "_one_machine_suffices", "self.has_two_machines", "False"),
+    ),
+    "a consumer does not retry its start": (
+        "3 nodes, two dead briefly: follow, new",
+        (Worker, "open_despite_outages", "except TRANSIENT_ERRORS", "except ()"),
+    ),
+    "an existing consumer crashes without the voters": (
+        "3 nodes, two dead briefly: follow",
+        (Worker, "open_despite_outages", "except TRANSIENT_ERRORS", "except ()"),
+        (Worker, "_look_up", "if self._needs_voters:", "if True:"),
+    ),
+    "deletes are held back while a replica catches up": (
+        "3 nodes, one dead, one restarted: follow a delete",
+        (Worker, "_read", "not found.known", "not found"),
+    ),
+    "late refusals never end a read": (
+        "2 regions, cut off in the secondary: get, missing table",
+        (ClientSession, "_ends_read", "now >= failures.give_up_at", "False"),
+    ),
+    "a lock reports its last, short attempt": (
+        "3 nodes, two dead: lock",
+        (Lease, "_acquire_with_retries", "raise refusal from None", "raise"),
+    ),
+    "a node waits for owners that have long been down": (
+        "3 machines, own machine cut off: atomic set",
+        (Forwarder, "_sweep_target", "self._is_long_down(target)", "False"),
+    ),
+}
+
+
+def plant(monkeypatch, owner, name, right, wrong):
+    method = getattr(owner, name)
+    source = textwrap.dedent(inspect.getsource(method))
+    assert source.count(right) == 1
+    defined = {}
+    source = "from __future__ import annotations\n" + source.replace(right, wrong)
+    exec(source, method.__globals__, defined)
+    monkeypatch.setattr(owner, name, defined[name])
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_table_of_outages_catches_mistake(mistake, monkeypatch, capsys):
+    cell, *edits = MISTAKES[mistake]
+    arguments = ["--rows", f"^{re.escape(cell)}$"]
+    assert main(arguments) == 0
+    for edit in edits:
+        plant(monkeypatch, *edit)
+    assert main(arguments) == 1
+    assert "1 have changed, and 1 break" in capsys.readouterr().out
