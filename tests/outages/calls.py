@@ -123,6 +123,7 @@ CALLS: Final = (
     on("siblings", "get r=3", Quorum(3), get(r=3)),
     on("siblings", "get after", WRITE, read_own_write),
     on("siblings", "put", WRITE, put()),
+    on("siblings", "put retry", WRITE._replace(moves=True), put(retry=True)),
     on("siblings", "put w=1", WRITE_ONE, put(w=1)),
     on("siblings", "put w=3", Quorum(3, writes=True), put(w=3)),
     on("siblings", "set", WRITE, replace()),

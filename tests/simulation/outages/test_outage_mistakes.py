@@ -16,7 +16,7 @@ from tests.outages.__main__ import main
 
 pytestmark = [pytest.mark.pure, pytest.mark.long]
 
-# The cell that shows the mistake, the class and its method, and the right and the wrong code.
+# The cells that show the mistake, the class and its method, and the right and the wrong code.
 MISTAKES = {
     "a write with w=1 needs a read quorum": (
         "3 nodes, two dead: map-w1 update",
@@ -44,7 +44,7 @@ MISTAKES = {
         (ClientSession, "_ends_read", "now >= failures.give_up_at", "False"),
     ),
     "a lock reports its last, short attempt": (
-        "3 nodes, two dead: lock",
+        "[23] nodes, (two dead|voter dead|own node cut off): lock",
         (Lease, "_acquire_with_retries", "raise refusal from None", "raise"),
     ),
     "a node waits for owners that have long been down": (
@@ -66,10 +66,10 @@ def plant(monkeypatch, owner, name, right, wrong):
 
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_table_of_outages_catches_mistake(mistake, monkeypatch, capsys):
-    cell, *edits = MISTAKES[mistake]
-    arguments = ["--rows", f"^{re.escape(cell)}$"]
+    cells, *edits = MISTAKES[mistake]
+    arguments = ["--rows", f"^{cells}$"]
     assert main(arguments) == 0
     for edit in edits:
         plant(monkeypatch, *edit)
     assert main(arguments) == 1
-    assert "1 have changed, and 1 break" in capsys.readouterr().out
+    assert re.search("[1-9] have changed, and [1-9] break", capsys.readouterr().out)

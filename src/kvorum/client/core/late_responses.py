@@ -102,7 +102,7 @@ class LateResponses:
             return connection.last_received_at + RETRY_ATTEMPT_TIMEOUT_US
         if (
             isinstance(request, Put)
-            and request.retries_by_default
+            and request.may_be_duplicated
             and not self._has_alternative(request, connection, now)
         ):
             return now + RETRY_ATTEMPT_TIMEOUT_US

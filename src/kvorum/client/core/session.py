@@ -694,7 +694,7 @@ class ClientSession(PendingRequests):
         elif payload[0] == REFUSED:
             request.own_failures().late_refusal = text
             request.own_failures().shed += code == EXPIRED
-            if isinstance(request, Put) and request.retries_by_default:
+            if isinstance(request, Put) and request.may_be_duplicated:
                 self._on_abandoned_attempt_refused(request, connection, code)
 
     def _ends_read(

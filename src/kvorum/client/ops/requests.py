@@ -414,6 +414,11 @@ class Put(Request[Stored[V]]):
         self.earlier = None
         self.later = None
 
+    @property
+    def may_be_duplicated(self) -> bool:
+        """Whether the put moves between nodes, although no Raft log recognizes a duplicate."""
+        return self.retries_by_default or (self.repeatable and not self.is_idempotent)
+
     def expire_after(self, lifetime_us: int, connection: NodeConnection) -> None:
         """Set the deadline of the attempt that is being sent."""
         expiry = self.sent_at + connection.clock_offset + lifetime_of(code_at_most(lifetime_us))
