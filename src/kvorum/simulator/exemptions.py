@@ -82,7 +82,7 @@ class Exemption(Enum):
     # Replicas that an older release has put on one machine, until ``kvorum spread`` has run.
     OLDER_PLACEMENT = Limit(
         "operate/upgrade.md#spread-the-replicas-over-the-machines",
-        "stay where they are until you run `kvorum spread`",
+        "whose failure then makes that partition unavailable or loses its data",
     )
 
     # A node that keeps running with a bad disk or clock.
@@ -98,8 +98,8 @@ class Exemption(Enum):
         "operate/failures.md#copies-that-were-set-aside",
         "can hold values that were deleted long ago",
     )
-    # A record that a node keeps but no longer serves, because a fault has struck its disk. The
-    # other replicas are still checked.
+    # A record that a node keeps but no longer serves, because a fault has struck its disk, or
+    # it has missed a move. The other replicas are still checked.
     SET_ASIDE_RECORD = Limit(
         "operate/failures.md#copies-that-were-set-aside",
         "it keeps them, never serves them, and fetches the current data from the other owners",
@@ -156,7 +156,7 @@ class Exemption(Enum):
         "reference/python.md#tables",
         "Calls that overlap the drop can fail or miss records",
     )
-    # In the API model, a record that an import lacks, if values of its table can expire.
+    # In the API model, a record that an import lacks, if its exported row has expired.
     EXPIRED_EXPORT = Limit("import.md#export", "An import skips the rows that have expired")
 
     # Availability.
@@ -174,7 +174,7 @@ class Exemption(Enum):
     OVERLOAD = Limit(
         "operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`"
     )
-    # A DynamoDB call on a node that takes a jump of its clock for a stall.
+    # A DynamoDB write on a node that takes a jump of its clock for a stall.
     CLOCK_JUMP = Limit(
         "reference/dynamodb.md#outages", "The node then fails all writes for two seconds"
     )
@@ -182,6 +182,11 @@ class Exemption(Enum):
     WAITING_PUT = Limit(
         "reference/python.md#errors-and-retries",
         "A waiting write is resent only to the same node",
+    )
+    # Half a second more for a put that needs three nodes, while some node reaches fewer.
+    EXPIRED_ATTEMPTS = Limit(
+        "reference/python.md#errors-and-retries",
+        "a write that needs three nodes can take 1.5 seconds",
     )
     # A slow put that waited for an earlier write of its client to the same key.
     QUEUED_WRITE = Limit(
@@ -193,9 +198,14 @@ class Exemption(Enum):
         "reference/python.md#errors-and-retries",
         "A request waits within its timeout if only a node that has just started could serve it",
     )
-    # In the API model, a lock that is lost, or is granted late or out of order, after a fault.
+    # In the API model, a lock that is lost after a fault.
     INTERRUPTED_LOCK = Limit(
         "data.md#locks", "A holder loses its lock if it cannot renew it in time"
+    )
+    # In the API model, a lock that is granted late or out of order after a fault.
+    DELAYED_LOCK = Limit(
+        "reference/python.md#locks",
+        "After an outage, waiters can lose their places, and an unused lock can appear to be held",
     )
     # A put for which only replicas with empty disks are available.
     EMPTY_REPLICAS = Limit(

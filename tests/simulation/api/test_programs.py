@@ -32,6 +32,12 @@ def test_programs_match_the_model(batch):
     assert unjudged * 20 < steps
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1010, 1155])
+def test_other_clients_may_overtake_the_later_threads_of_a_client_at_a_lock(seed):
+    assert not run_seed(seed, types=["lww"], kinds=["work_under_lock"]).failures
+
+
 def test_seed_determines_the_whole_run():
     plans = map(draw_program, range(first_seed(), first_seed() + 100))
     plan = min((plan for plan in plans if plan.faults), key=lambda plan: plan.duration)

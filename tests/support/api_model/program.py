@@ -24,7 +24,13 @@ from tests.support.api_model.calls.tables import create_table
 from tests.support.api_model.cases import AllCases
 from tests.support.api_model.encodings import ENCODINGS
 from tests.support.api_model.model.atomic import SearchTooLong
-from tests.support.api_model.model.history import NEVER, REPLICATION_US, SECOND, Mismatch
+from tests.support.api_model.model.history import (
+    NEVER,
+    REPLICATION_US,
+    SECOND,
+    LockMismatch,
+    Mismatch,
+)
 from tests.support.api_model.model.tables import RECORD_KEYS
 from tests.support.api_model.plans import type_of
 
@@ -226,7 +232,8 @@ class Program(ABC):
                 function(c)
             self.note(f"{what} ends")
         except Mismatch as error:
-            if not self.excuse(Exemption.CONCURRENT_DROP.when(table.is_dropped)):
+            is_affected = table.is_dropped and not isinstance(error, LockMismatch)
+            if not self.excuse(Exemption.CONCURRENT_DROP.when(is_affected)):
                 self.fail(f"{error} [{what}, from {began}]")
         except SearchTooLong:
             self.unjudged += 1
@@ -238,7 +245,9 @@ class Program(ABC):
             table.steps.remove(c)
 
     def _is_excused(self, error, table, began):
-        if table.is_dropped and not isinstance(error, kvorum.InternalError):
+        if table.is_dropped and not isinstance(
+            error, kvorum.InternalError | kvorum.LockLost | kvorum.LockTimeout
+        ):
             return self.excuse(Exemption.CONCURRENT_DROP)
         if self.is_healthy_since(began):
             return False

@@ -5,8 +5,8 @@ as many nodes as the operation needs. The operation must complete within ``LIMIT
 of three times: when the client became entitled, when the operation began, and when the last failure
 occurred anywhere. This means that no operation may wait for the failure detector. An operation that
 needs three nodes may take twice as long, because it may be forwarded repeatedly to nodes that reach
-only one other node, each of which waits for its connections. If it is a put that may move, it gets
-three times as long, because its first attempts are too short for these waits, and expire.
+only one other node, each of which waits for its connections. If there is such a node, a put that
+may move is excused for a third period, because its first attempts expire during these waits.
 
 An operation that was entitled from its start must not be refused for lack of nodes either. Its
 coordinator has to wait until its connections are reestablished.
@@ -32,7 +32,7 @@ Only plans with ``prompt`` set are checked, because their disks, network and pro
 The limit applies to the default durations, and grows with scaled ones.
 """
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
@@ -54,6 +54,7 @@ DYNAMODB_LIMIT_US: Final = 3 * LIMIT_US
 # Interval at which the checker samples which hosts can reach each other.
 SAMPLE_INTERVAL_US: Final = 5_000
 FAILURE_NOTICED_US: Final = SECOND  # Time within which all nodes notice a failure.
+DYNAMODB_READS: Final = ("GetItem", "BatchGetItem", "Query", "Scan", "GetRecords")
 NEVER: Final = 1 << 62
 
 
@@ -64,14 +65,6 @@ def _follows_another_write(operation: "WorkloadOperation") -> bool:
         and other.started_at < operation.started_at
         for other in operation.client.pending
     )
-
-
-def _limit_us(request: Get[Any] | Put[Any], needed: int) -> int:
-    """Return the time limit of an operation that needs this many nodes, and no election."""
-    if needed <= 2:
-        return LIMIT_US
-    may_move = isinstance(request, Put) and request.repeatable
-    return LIMIT_US * (needed if may_move else needed - 1)
 
 
 class LivenessChecker:
@@ -89,6 +82,8 @@ class LivenessChecker:
         # By host and member: since when traffic between the two has been blocked in only one
         # direction.
         self._half_cut: dict[tuple[int, int], int] = {}
+        # When a running node was last seen to reach fewer than two other nodes.
+        self._stranded_at = -NEVER
         self._paused: set[int] = set()  # The members that were paused at the last sample.
         # When each member was last seen without a running process.
         self._down_at: dict[int, int] = {}
@@ -140,6 +135,9 @@ class LivenessChecker:
             if jump_us > world.plan.config.retry_window_ms * 1000:
                 self._jumped_at[member] = now
             self._clock_errors[member] = machine.clock_error
+            reached = sum(self._reachable_since[member, other] <= now for other in members)
+            if machine.process is not None and not machine.paused and reached < 3:
+                self._stranded_at = now
             if machine.paused:
                 self._paused.add(member)
             elif member in self._paused:
@@ -206,7 +204,9 @@ class LivenessChecker:
         if (is_late or not ok) and self._is_served_since(host, member, began - FAILURE_NOTICED_US):
             refuses_until = self._jumped_at.get(member, -NEVER) + FREEZE_BACKLOG.us + SECOND
             self._world.fail_unless(
-                Exemption.CLOCK_JUMP.when(not is_late and began < refuses_until),
+                Exemption.CLOCK_JUMP.when(
+                    name not in DYNAMODB_READS and not is_late and began < refuses_until
+                ),
                 "",
                 f"not prompt: {name} has {'ended' if ok else 'failed'} on member {member} after "
                 f"{took // 1000} ms although a majority is reachable",
@@ -251,11 +251,16 @@ class LivenessChecker:
             began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
         limit_us = self._world.plan.stretched(
-            ATOMIC_LIMIT_US if is_atomic else _limit_us(request, needed)
+            ATOMIC_LIMIT_US if is_atomic else LIMIT_US * max(needed - 1, 1)
         )
         if took > limit_us and operation not in self._reported:
             if is_in_doubt:
                 self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))
+                return
+            may_move = isinstance(request, Put) and request.repeatable and not is_atomic
+            is_searching = may_move and needed > 2 and self._stranded_at >= began
+            if is_searching and took <= limit_us + self._world.plan.stretched(LIMIT_US):
+                self._world.exemptions.use(Exemption.EXPIRED_ATTEMPTS.when(request.done))
                 return
             self._reported[operation] = None
             self._world.fail(

@@ -97,6 +97,7 @@ class Sdk(CoroutineClient):
         return world.liveness is not None and world.exemptions.use(
             Exemption.FORGOTTEN_PUT_IDS.when(
                 query.attempt > 1
+                and world.fault_injected
                 and RAFT_LOG_BYTES.name in world.plan.thresholds
                 and OUTCOME_FORGOTTEN.encode() in answer.body
             )

@@ -38,6 +38,7 @@ class Copy:
         # The contents of every change, by record and index.
         self.changes = {}
         self._repeats = Counter()
+        self._first_received_at = {}  # With the same keys as ``_repeats``.
         self._checked = set()
 
     def note(self, c, change):
@@ -68,7 +69,8 @@ class Copy:
             self.latest[key] = change.index, contents
         writes = len(c.table.stored[key])
         self._repeats[key, writes] = self._repeats[key, writes] + 1 if contents == previous else 0
-        if self._repeats[key, writes] > REPEATS_MAX and not _excuse_repetition(c):
+        since = self._first_received_at.setdefault((key, writes), c.now)
+        if self._repeats[key, writes] > REPEATS_MAX and not _excuse_repetition(c, since):
             raise Mismatch(f"no progress: {self.name} receives {contents} of {key} over and over")
         return key
 
@@ -99,8 +101,8 @@ class Copy:
             self.check_complete(c, 0, call.began)
 
 
-def _excuse_repetition(c):
-    return c.program.excuse_after_fault(Exemption.REPEATED_DELIVERY, since=0)
+def _excuse_repetition(c, since):
+    return c.program.excuse_after_fault(Exemption.REPEATED_DELIVERY, since)
 
 
 def _number(c, stored):
@@ -119,11 +121,11 @@ def _copy(c, name, catch_up):
 
 
 def _read_feed(c, copy, seconds=1.0, most=None):
-    last = {}
+    last, began = {}, c.now
     with c.open().changes(copy.name, timeout_seconds=seconds) as changes:
         for count, change in enumerate(changes, 1):
             key, _ = copy.note(c, change)
-            if change.index < last.get(key, 0) and not _excuse_repetition(c):
+            if change.index < last.get(key, 0) and not _excuse_repetition(c, began):
                 raise Mismatch(f"wrong change: the changes of {key} are out of order")
             last[key] = change.index
             if change.index >= copy.latest.get(key, (0,))[0]:

@@ -1,13 +1,14 @@
 """Distributed locks: one holder at a time, increasing tokens, and a turn for every waiter."""
 
 from collections import Counter
+from dataclasses import dataclass, field
 
 import kvorum
 from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.calls import NATIVE, step
-from tests.support.api_model.model.history import SECOND, Mismatch
+from tests.support.api_model.model.history import SECOND, LockMismatch
 
-# "Processes that have waited for half a second are queued, and get the lock in order."
+# A waiter has had the time to join the queue after this long.
 QUEUED_US = SECOND
 # A worker that was ahead in the queue, or was just acquiring the lock, can still come first.
 OVERTAKES_MAX = 2
@@ -18,12 +19,21 @@ WAIT_SECONDS = 120
 IDLE_OBJECTS_MAX = 2
 
 
+@dataclass
+class Waiter:
+    client: object
+    since: int
+    # The number of its own client's workers that were already waiting.
+    threads_ahead: int
+    # How often each other worker has acquired the lock meanwhile.
+    overtakes: Counter = field(default_factory=Counter)
+
+
 class LockModel:
     def __init__(self):
         self.holders = []
         self.token = 0
-        # For each waiting worker: when it began to wait, and how often each other one has won.
-        self.waiters = {}
+        self.waiters = {}  # By worker.
         # The time at which the last worker finished.
         self.used_at = 0
         # By client: the lock objects that earlier workers have left, and that later ones may use.
@@ -34,24 +44,29 @@ class LockModel:
         for locks in self.idle_objects.values():
             for lock in locks:
                 if not lock.acquire(timeout=WAIT_SECONDS):
-                    raise Mismatch("lock not granted: nobody holds the lock, but acquire() gave up")
+                    raise LockMismatch(
+                        "lock not granted: nobody holds the lock, but acquire() gave up"
+                    )
                 self.acquired(c, None, lock)
                 _release(c, self, lock, c.now)
 
     def acquired(self, c, worker, lock):
         if any(holder.is_held for holder in self.holders):
-            raise Mismatch("two holders: a lock was acquired while another worker holds it")
+            raise LockMismatch("two holders: a lock was acquired while another worker holds it")
         if lock.token <= self.token:
-            raise Mismatch(f"wrong token: {lock.token} follows {self.token}")
+            raise LockMismatch(f"wrong token: {lock.token} follows {self.token}")
         self.holders.append(lock)
         self.token = lock.token
-        for since, overtakes in self.waiters.values():
+        for waiter in self.waiters.values():
+            since, overtakes = waiter.since, waiter.overtakes
             overtakes[worker] += c.now > since + QUEUED_US
             # Clients that are restricted to different nodes take turns by node. The worker can
             # then win once more for each waiter that was ahead at this waiter's node.
             others = len(overtakes) - 1 if c.program.plan.only_given else 0
-            if overtakes[worker] > OVERTAKES_MAX + others and not _is_excused(c, since):
-                raise Mismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
+            # Clients take turns too, "about once for each thread that is ahead".
+            allowed = OVERTAKES_MAX + max(others, waiter.threads_ahead)
+            if overtakes[worker] > allowed and not _may_be_delayed(c, since):
+                raise LockMismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
 
 
 @step(NATIVE, weight=0.7)
@@ -78,26 +93,31 @@ def work_under_lock(c):
             idle.append(lock)
 
 
-def _is_excused(c, since):
+def _may_be_lost(c, since):
     return c.program.excuse_after_fault(Exemption.INTERRUPTED_LOCK, since)
+
+
+def _may_be_delayed(c, since):
+    return c.program.excuse_after_fault(Exemption.DELAYED_LOCK, since)
 
 
 def _take_turn(c, model, worker, lock, job_us):
     began, is_blocking = c.now, c.chance(0.9)
     was_free = not model.holders and not model.waiters
-    model.waiters[worker] = began, Counter()
+    threads_ahead = sum(waiter.client is c.client for waiter in model.waiters.values())
+    model.waiters[worker] = Waiter(c.client, began, threads_ahead)
     try:
         is_acquired = lock.acquire(blocking=is_blocking)
     except kvorum.LockTimeout:
-        if not _is_excused(c, began):
+        if not _may_be_delayed(c, began):
             raise
         return
     finally:
         del model.waiters[worker]
     if not is_acquired:
         is_unused = not model.holders and not model.waiters and model.used_at < began - SECOND
-        if was_free and is_unused and not _is_excused(c, 0):
-            raise Mismatch("false conflict: a free lock was not acquired")
+        if was_free and is_unused and not _may_be_delayed(c, 0):
+            raise LockMismatch("false conflict: a free lock was not acquired")
         return
     try:
         model.acquired(c, worker, lock)
@@ -106,7 +126,7 @@ def _take_turn(c, model, worker, lock, job_us):
             raise kvorum.LockLost("locked() or owned() is false")
         lock.check()
     except kvorum.LockLost:
-        if not _is_excused(c, began):
+        if not _may_be_lost(c, began):
             raise
     finally:
         _release(c, model, lock, began)
@@ -117,11 +137,11 @@ def _release(c, model, lock, began):
         model.holders.remove(lock)
     model.used_at = c.now
     # "A lock that was lost can be acquired again, with or without a release in between."
-    if not lock.is_held and c.chance(0.8) and _is_excused(c, began):
+    if not lock.is_held and c.chance(0.8) and _may_be_lost(c, began):
         return
     try:
         lock.release()
     except kvorum.LockLost:
-        if not _is_excused(c, began):
+        if not _may_be_lost(c, began):
             raise
     model.used_at = c.now

@@ -1,5 +1,8 @@
 """The commands that carry a table's contents elsewhere: export with import, and undo."""
 
+import csv
+import gzip
+import json
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -55,6 +58,7 @@ def _import(c, export, file, name):
     if c.table.may_have_lifetimes:
         # Values can expire between the export and this read.
         export = replace(export, ended=c.now, over_at=c.now)
+    expired = set(_expired_keys(c, file))
     for key, found in copies.items():
         record, contents = c.table.records[key], c.contents_of(found)
         expires_at = c.expiry_of(found)
@@ -62,13 +66,27 @@ def _import(c, export, file, name):
             if contents == earlier.get(key, record.empty) and expires_at == NEVER:
                 # The file lacks the record, unless it has the same contents.
                 # An import also skips a row that has expired, even if the original lives on.
-                with c.program.excusing(Exemption.EXPIRED_EXPORT.when(c.table.may_have_lifetimes)):
+                with c.program.excusing(Exemption.EXPIRED_EXPORT.when(key in expired)):
                     _check_either(record, export, record.empty, contents)
             else:
                 record.check(export, contents, NEVER if expires_at == NEVER else None)
                 _check_expiry(c.at(key), export, contents, expires_at)
         except Mismatch as error:
             raise Mismatch(f"wrong copy: {key} in {file.suffix}: {error}") from None
+
+
+def _expired_keys(c, file):
+    """Yield the keys for which an export has a value that has expired by now."""
+    with (gzip.open if file.suffix == ".gz" else open)(file, "rt", encoding="utf-8") as lines:
+        rows = list(csv.DictReader(lines) if file.suffix == ".csv" else map(json.loads, lines))
+    latest = datetime.fromtimestamp(
+        (c.program.epoch_us + c.now + EXPIRY_TOLERANCE_US) / SECOND, UTC
+    )
+    for row in rows:
+        for value in row.get("siblings", [row]):
+            text = value.get("expires_at")
+            if text and text != "never" and datetime.fromisoformat(text) <= latest:
+                yield row["key"], row.get("sort_key", "")
 
 
 def _check_either(record, call, first, second):

@@ -26,6 +26,10 @@ class Mismatch(AssertionError):
     """A result that the manual does not allow. The text begins with a checker and a colon."""
 
 
+class LockMismatch(Mismatch):
+    """A wrong result of a lock, which does not depend on the table of its step."""
+
+
 class Outcome(Enum):
     OK = auto()
     REFUSED = auto()

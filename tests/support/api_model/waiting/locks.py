@@ -5,7 +5,7 @@ from functools import partial
 
 import kvorum
 from tests.support.api_model.model import bounds
-from tests.support.api_model.model.history import RECOVERY_US, SECOND, Mismatch
+from tests.support.api_model.model.history import RECOVERY_US, SECOND, LockMismatch
 from tests.support.api_model.waiting.scene import Canceled, waiting_step
 
 # The requests in each second of a client that waits, and of the holder and next waiter together.
@@ -51,9 +51,9 @@ class ContendedLock:
     def _on_acquired(self, lock, process):
         now = self._scene.now
         if any(holder.is_held for holder in self._holders):
-            raise Mismatch("two holders: a lock was acquired while another worker holds it")
+            raise LockMismatch("two holders: a lock was acquired while another worker holds it")
         if lock.token <= self._token:
-            raise Mismatch(f"wrong token: {lock.token} follows {self._token}")
+            raise LockMismatch(f"wrong token: {lock.token} follows {self._token}")
         first_call = min(since for one, since in self._waiters.values() if not one.is_dead)
         wanted_since = max(self._free_since, first_call)
         if (
@@ -62,7 +62,7 @@ class ContendedLock:
         ):
             self._allowed_delay_us -= now - wanted_since - self._prompt_us
             if self._allowed_delay_us < 0:
-                raise Mismatch(f"lock not granted: it was free and wanted from {wanted_since}")
+                raise LockMismatch(f"lock not granted: it was free and wanted from {wanted_since}")
         self._holders[lock], self._token, self._free_since = process, lock.token, now
         del self._waiters[lock]
 
@@ -121,7 +121,7 @@ def crowd_at_a_lock(scene):
     polls = (scene.now - began) * (POLLS_PER_CLIENT * clients + POLLS_OF_THE_NEXT) // SECOND
     is_plain = not (accident or nodes) and program.is_healthy_since(scene.began)
     if is_plain and requests > bounds.REQUESTS_PER_WAITER * workers + polls:
-        raise Mismatch(f"costly lock: {workers} waiters have sent {requests} requests")
+        raise LockMismatch(f"costly lock: {workers} waiters have sent {requests} requests")
     for _ in range(5):
         lock.take_turn(late, 0)
 
@@ -142,10 +142,10 @@ def elect_a_leader(scene):
         while not any(lock.is_held for lock in locks.values()):
             due = program.faults.healthy_at(since) + 2 * SECOND + 2 * TICK_US + bounds.PROMPT_US
             if scene.now > due and program.is_healthy_since(scene.now - 4 * SECOND):
-                raise Mismatch(f"no leader: nobody was elected from {since}")
+                raise LockMismatch(f"no leader: nobody was elected from {since}")
             program.together([partial(tick, process) for process in processes])
             if sum(lock.is_held for lock in locks.values()) > 1:
-                raise Mismatch("two holders: there are two leaders")
+                raise LockMismatch("two holders: there are two leaders")
             program.sleep(TICK_US)
 
     elect(scene.now)
