@@ -55,11 +55,6 @@ class Exemption(Enum):
         "limitations.md#after-several-faults-at-once",
         "Table settings, users and the topology can be lost too",
     )
-    # A read of all owners of a key, or a backup, that waits for a member whose departure was lost.
-    FORGOTTEN_DEPARTURE = Limit(
-        "limitations.md#after-several-faults-at-once",
-        "a node that had left counts as a member that is down",
-    )
     # A write whose partition has moved to nodes without disks, which have all stopped since.
     MEMORY_ENGINE = Limit(
         "operate/engines.md#storage-engines", "The node loses all data when it stops"

@@ -144,20 +144,24 @@ class DataLoss:
         world = self._world
         holders = world.holders_of_topology(world.ring.epoch if epoch is None else epoch)
         return Exemption.LOST_METADATA.when(
-            all(self._ledger.lacks(machine, at) for machine, at in holders.items())
+            all(
+                self._ledger.lacks(machine, at)
+                or (machine.has_left and self._ledger.all_losses(since=at))
+                for machine, at in holders.items()
+            )
         )
 
-    def of_departure(self, key: bytes = b"") -> Exemption | None:
-        """Return why all nodes wait for a member that has left. It must own ``key``, if given."""
+    def lost_departures(self) -> "list[Machine]":
+        """Return the machines that have left, but are members again because disks were lost."""
         world = self._world
-        waited_for = {machine.member for machine in world.all_machines.values() if machine.has_left}
-        for process in world.running:
-            topology = process.node.ring.topology
-            waited_for &= {member.id for member in topology.members}
-            if key:
-                waited_for &= _replicas_in(topology, world.ring.partition_of_engine_key(key))
-        has_lost_store = any(map(self._ledger.losses, world.machines.values()))
-        return Exemption.FORGOTTEN_DEPARTURE.when(has_lost_store and bool(waited_for))
+        if not any(map(self._ledger.losses, world.machines.values())):
+            return []
+        return [
+            machine
+            for machine in world.all_machines.values()
+            if machine.has_left
+            and all(one.node.ring.member(machine.member) for one in world.running)
+        ]
 
     # Machines that the cluster has removed with their data.
 
@@ -192,17 +196,14 @@ class DataLoss:
         """Return why a write may be lost although its node has handed it to new owners."""
         world, key, member = self._world, copy.version.write.key, copy.machine.member
         partition = world.ring.partition_of_engine_key(key)
-        seen = list(world.topologies_seen.values())
-        owned_in = [one.epoch for one in seen if member in one.partitions[partition].owners]
-        successors = [world.ring.owners(partition)] if owned_in else []
-        if copy.machine.has_left and self.of_departure():
-            # The current topology is older than the handover, so it does not name the recipients.
-            successors += [
-                entries_of(one, region)[partition].owners
-                for one in seen
-                for region in one.regions
-                if one.epoch > copy.machine.topology.epoch
-            ]
+        seen = world.topologies_seen.values()
+        was_owner = any(member in one.partitions[partition].owners for one in seen)
+        successors = [world.ring.owners(partition)] if was_owner else []
+        if copy.machine.has_left:
+            # The topology that names the recipients may have been lost with their disks.
+            last = copy.machine.newest_topology
+            entries = [entries_of(last, region)[partition] for region in last.regions]
+            successors.append(tuple(owner for entry in entries for owner in entry.owners))
         if any(
             member not in owners and self._have_all_lost(owners, key, copy.taken_at)
             for owners in successors
@@ -340,4 +341,4 @@ class DataLoss:
     def of_backup(self) -> Exemption | None:
         """Return why a cluster may have no complete backup although all faults are healed."""
         is_damaged = any(process.store.buffer.quarantined() for process in self._world.running)
-        return Exemption.BACKUP_OF_DAMAGE.when(is_damaged) or self.of_departure()
+        return Exemption.BACKUP_OF_DAMAGE.when(is_damaged)

@@ -20,6 +20,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import (
     KvorumError,
     Overloaded,
+    QuorumNotMet,
     Throttled,
     TooLarge,
     TooManySiblings,
@@ -305,6 +306,14 @@ class WritabilityChecker:
         world, gone = self._world, [machine.member for machine in self._unavailable]
         if isinstance(error, UnknownTable):
             return world.exemptions.use(world.data_loss.of_table(write.table.name, gone))
+        # Nodes with new disks call a table unknown only once the other members have confirmed that.
+        available = [one.node for one in world.running if one.machine.member not in gone]
+        if (
+            isinstance(error, QuorumNotMet)
+            and not any(node.registry.by_name(write.table.name) for node in available)
+            and world.exemptions.use(world.data_loss.of_table(write.table.name, gone))
+        ):
+            return True
         rings = [world.ring, *self._rings_in_use(gone)]
         return any(world.exemptions.use(self._exemption(ring, write, gone)) for ring in rings)
 

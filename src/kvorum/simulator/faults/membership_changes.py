@@ -178,7 +178,7 @@ def recover(world: "World") -> None:
     """Recover the topology, as an operator would, if a majority of the voters cannot vote.
 
     The voters are the members that decide on topology changes. A voter cannot vote if it is down or
-    has lost its disk.
+    has lost its disk. The operator also removes the members whose departures have been lost.
     """
     topology = world.ring.topology
     if world.data_loss.of_topology() and world.running:
@@ -195,11 +195,16 @@ def recover(world: "World") -> None:
             or not (disks[voter.member] or voter.volatile or world.ledger.losses(voter, None))
         )
     ]
+    returned = [machine.name for machine in world.data_loss.lost_departures()]
+    for name in returned:
+        world.count("departures lost")
+        change = MemberChange(0, name, "lose", fewer_copies=True)
+        MembershipRequest(world, partial(ControlRequest, change, MemberChanged), lambda _: None)
     if not topology.voters or 2 * len(able) > len(topology.voters):
         return
     world.count("topologies recovered")
     MembershipRequest(
-        world, lambda: ControlRequest(RecoverQuery(0, []), MemberChanged), lambda _: None
+        world, lambda: ControlRequest(RecoverQuery(0, returned), MemberChanged), lambda _: None
     )
 
 
