@@ -14,6 +14,7 @@ class RefusalCause(Enum):
 
     NO_COMPLETE_REPLICA = (quorum_read.NO_COMPLETE_REPLICA,)
     NO_OWNER_REACHABLE = (forward.NO_OWNER_REACHABLE,)
+    TOO_FEW_DISKS = ("store data on disk",)
     FENCED = (lost_regions.GIVEN_UP,)
     REGION_REACHABLE = ("so the region is not lost",)
     IMPOSSIBLE_CHANGE = (

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 import kvorum.simulator
+from kvorum.client.arguments import PutOptions
+from kvorum.client.ops.requests import make_put
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks import data_loss
@@ -20,8 +22,10 @@ from kvorum.simulator.trace import Trace
 
 def started_world(volatile=()):
     table = TablePlan("default", 2, 2, Durability.NONE)
-    world = World(Plan(1, 3, 3, 4, (table,), volatile=volatile), Trace(False))
+    atomic = TablePlan("atomic", 2, 2, Durability.NONE, atomic=True)
+    world = World(Plan(1, 3, 3, 4, (table, atomic), volatile=volatile), Trace(False))
     world.start()
+    world.atomic.create(atomic)
     world.schedule.run_until(SECOND)
     return world
 
@@ -84,12 +88,16 @@ def test_stopped_memory_node_counts_like_a_lost_disk_for_every_checker(kind):
 @pytest.mark.parametrize("catching_up", [1, 2])
 def test_memory_node_loses_changes_only_while_another_replica_catches_up(catching_up, monkeypatch):
     world = started_world(volatile=(1,))
+    put = make_put("atomic", b"k", b"value", None, b"", PutOptions())
+    world.add_client().ask(put, lambda: None)
+    world.schedule.run_until(2 * SECOND)
+    key = engine_key(world.ring.hash_key, put.table_id, b"k", b"")
     monkeypatch.setattr(
         data_loss, "_is_catching_up", lambda process, *_: process.machine.member == catching_up
     )
     world.machines[1].stop_clean()
     expected = Exemption.UNCOPIED_CHANGES.when(catching_up == 2)
-    assert world.data_loss.of_change(key_of(world), 0) is expected
+    assert world.data_loss.of_change(key, SECOND) is expected
 
 
 def test_corrupt_records_excuse_no_receipt_of_another_key():
@@ -126,6 +134,7 @@ def lost_departure(n, table):
         8,
         tuple(TablePlan(name, quorum, quorum, Durability.ALL) for name in ("default", "carts")),
         duration=10 * SECOND,
+        clients=1,
         keys=12,
         inside=False,
         work=tuple(PlannedWork(0, 1, "blind", table, key) for key in range(12)),

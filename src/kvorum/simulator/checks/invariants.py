@@ -92,6 +92,7 @@ from kvorum.errors import (
     QuorumNotMet,
     Throttled,
     TooManySiblings,
+    UnknownTable,
 )
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.records.causal_context import context_clock, context_dots
@@ -592,15 +593,19 @@ class InvariantChecker:
         is_overloaded = isinstance(error, Overloaded | Throttled) or (
             isinstance(error, OutcomeUnknown) and world.is_crowded
         )
+        # A request that began after the end of a drop may only report that the table is unknown.
+        overlaps_until = self.dropped_at.get(table, FOREVER) + world.plan.client_timeout
+        meets_drop = isinstance(error, UnknownTable) or world.schedule.now <= overlaps_until
+        lacks_disks = bool(world.plan.volatile) and RefusalCause.TOO_FEW_DISKS.explains(error)
         world.fail_unless(
-            Exemption.CONCURRENT_DROP.when(table in self.drop_begun)
+            Exemption.CONCURRENT_DROP.when(table in self.drop_begun and meets_drop)
             or Exemption.OVERLOAD.when(is_overloaded)
             or Exemption.NEW_REGIONS.when(self._is_refused_before_first_sync(error))
             or Exemption.NEW_REGIONS.when(
                 self._is_refused_while_initializing(error, key, started_at)
             )
             or Exemption.FAILED_REQUEST.when(world.fault_injected or not world.plan.patient)
-            or Exemption.TOO_FEW_DISKS.when(bool(world.plan.volatile)),
+            or Exemption.TOO_FEW_DISKS.when(lacks_disks),
             "",
             f"unavailable: {what} failed although no fault was injected: {error}",
         )

@@ -77,7 +77,7 @@ def _import(c, export, file, name):
 
 def _expired_keys(c, file):
     """Yield the keys for which an export has a value that has expired by now."""
-    with (gzip.open if file.suffix == ".gz" else open)(file, "rt", encoding="utf-8") as lines:
+    with (gzip.open if file.suffix == ".gz" else open)(file, "rt", encoding="utf-8-sig") as lines:
         rows = list(csv.DictReader(lines) if file.suffix == ".csv" else map(json.loads, lines))
     latest = datetime.fromtimestamp(
         (c.program.epoch_us + c.now + EXPIRY_TOLERANCE_US) / SECOND, UTC
