@@ -309,8 +309,9 @@ def counts_syncs_of_older_epochs(patch: Patch) -> None:
         losses: int = -1,
         epoch: int = LATEST_EPOCH,
         whole: Collection[int] = (),
+        regional: Collection[int] = (),
     ) -> int:
-        return original(self, member, numbers, losses, LATEST_EPOCH, whole)
+        return original(self, member, numbers, losses, LATEST_EPOCH, whole, regional)
 
     patch.setattr(CatchUp, "on_synced", settle)
 

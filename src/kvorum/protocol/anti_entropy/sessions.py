@@ -143,6 +143,8 @@ class AntiEntropySession:
         self.failures = 0
         # The delays before the repetitions of a round that a replica waits for.
         self.backoff = Backoff(VERIFY_DELAY.us, VERIFY_DELAY.us)
+        # The number of rounds that this node has started since the peer connected.
+        self.rounds = 0
         # Starts the next anti-entropy round with this peer.
         self.timer = Timer(anti_entropy.timers, partial(anti_entropy.on_due, self))
 
@@ -393,7 +395,7 @@ class AntiEntropy(Task):
             if not session.is_remote:
                 session.uncompared = session.shared.copy()
                 session.diff_predates_connection = True
-            session.failures = 0
+            session.failures = session.rounds = 0
             session.timer.start_within(self._jitter(EARLY_ROUND_DELAY.us))
 
     def on_control_reconnected(self, member: int) -> None:
@@ -452,7 +454,21 @@ class AntiEntropy(Task):
         retry_soon = is_requested or (
             is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
-        delay_us = session.backoff.next_pause_us() if retry_soon else 2 * self._interval_us
+        session.rounds += 1
+        if retry_soon:
+            session.timer.start(self._jitter(session.backoff.next_pause_us()))
+        else:
+            self._schedule_round(session, 2 * self._interval_us)
+
+    def _schedule_round(self, session: AntiEntropySession, routine_delay_us: int) -> None:
+        """Schedule the next routine round, or an earlier one if a replica needs another region.
+
+        In a new cluster, a round between regions counts only once both nodes have synced within
+        their own regions, and reads wait for that. The pauses grow, because a node may be down.
+        """
+        delay_us = routine_delay_us
+        if session.is_remote and self._catch_up.waits_for(session.member):
+            delay_us = min(delay_us, (session.rounds + 1) * EARLY_ROUND_DELAY.us)
         session.timer.start(self._jitter(delay_us))
 
     def _jitter(self, time: int) -> int:
@@ -560,7 +576,7 @@ class AntiEntropy(Task):
                 waiting = self._catch_up.waiting_for(session.member)
                 shared = [partition for partition in waiting if partition in session.shared]
                 self._caught_up(session, shared, self._catch_up.losses, epoch)
-            session.timer.start(self._jitter(self._interval_us))
+            self._schedule_round(session, self._interval_us)
             return
         if session.diff is not None:
             return
@@ -731,38 +747,17 @@ class AntiEntropy(Task):
         elif diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
             session.timer.start(self._jitter(VERIFY_DELAY.us))
         else:
-            session.timer.start(self._jitter(self._interval_us))
+            self._schedule_round(session, self._interval_us)
 
     def _caught_up(
         self, session: AntiEntropySession, partitions: list[int], losses: int, epoch: int
     ) -> None:
-        complete = self._find_complete(session, partitions)
-        catch_up = self._catch_up
-        done = catch_up.on_synced(session.member, partitions, losses, epoch, complete)
+        report, catch_up = session.peer_completeness, self._catch_up
+        complete = {number for number in partitions if is_set(report.complete, number)}
+        regional = {number for number in partitions if is_set(report.locally_complete, number)}
+        done = catch_up.on_synced(session.member, partitions, losses, epoch, complete, regional)
         if done:
             self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
-
-    def _find_complete(self, session: AntiEntropySession, partitions: list[int]) -> dict[int, None]:
-        """Return the partitions for which this node has all records after syncing with the peer.
-
-        That is the case if the peer had all of the partition's records. In a cluster of two
-        regions, it is also the case if the two nodes had each synced with their own region, because
-        no other node can then have a record that both lack.
-        """
-        report, local, ring = session.peer_completeness, self._partitions, self._shared.ring
-        if report is NO_COMPLETENESS_REPORT:
-            return {}
-        is_only_other_region = len(ring.remote_entries) == 1 and ring.is_remote(session.member)
-        return {
-            partition: None
-            for partition in partitions
-            if is_set(report.complete, partition)
-            or (
-                is_only_other_region
-                and local.waits_only_for_remote(partition)
-                and is_set(report.locally_complete, partition)
-            )
-        }
 
     def _abandon_diff(self, session: AntiEntropySession) -> None:
         if session.diff is not None:

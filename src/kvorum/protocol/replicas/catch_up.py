@@ -197,6 +197,7 @@ class CatchUp:
         losses: int = -1,
         epoch: int = LATEST_EPOCH,
         whole: Collection[int] = (),
+        regional: Collection[int] = (),
     ) -> int:
         """Record that partitions were synced with ``member``, and return how many have caught up.
 
@@ -208,7 +209,8 @@ class CatchUp:
         changed since then must also sync again. Until that change, ``member`` could accept writes
         that reached only the previous owners.
 
-        ``whole`` lists the partitions for which ``member`` had all records.
+        ``whole`` lists the partitions for which ``member`` had all records, and ``regional`` those
+        for which it had all records of its own region.
         """
         shared = self._shared
         if losses < 0:
@@ -225,6 +227,8 @@ class CatchUp:
                 and partitions.epochs[number] <= epoch
             ):
                 was_behind = partitions.behind[number]
+                if number in regional:
+                    partitions.on_region_synced(partition, member)
                 partitions.on_synced(partition, member, number in whole)
                 done += was_behind > partitions.behind[number]
         if done:

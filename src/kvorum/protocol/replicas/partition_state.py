@@ -98,6 +98,7 @@ class Partition:
         "role",
         "stale_proof",
         "state",
+        "synced_regions",
         "unsynced_owners",
     )  # fmt: skip
 
@@ -118,6 +119,9 @@ class Partition:
         # The members with which this replica must still run anti-entropy, because they might have
         # writes that it lacks.
         self.awaited: tuple[int, ...] = ()
+        # While the replica awaits only ``ANY_COMPLETE_REPLICA``: the members that have supplied all
+        # records of their own regions.
+        self.synced_regions: tuple[int, ...] = ()
         # During a move: the owners that this node has not synced with since the partition's
         # assignment last changed.
         self.unsynced_owners: tuple[int, ...] = ()
@@ -496,6 +500,7 @@ class Partitions:
         """
         number = partition.number
         awaited = partition.awaited = self._without_self(members) if members else ()
+        partition.synced_regions = ()
         self.behind[number] = 1 if awaited else 0
         if awaited:
             self.awaiting[number] = partition
@@ -536,6 +541,23 @@ class Partitions:
                 del self.with_unsynced_owners[partition.number]
         self._stop_waiting_for(partition, member)
         if is_whole:
+            self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
+
+    def on_region_synced(self, partition: Partition, member: int) -> None:
+        """Record anti-entropy with a member that had all records of its own region.
+
+        A new cluster has no complete replica. One becomes complete once it has synced in this way
+        with every region, because no node can then have a record that it lacks.
+        """
+        number = partition.number
+        if not self.waits_only_for_remote(number):
+            return
+        if member not in partition.synced_regions:
+            partition.synced_regions += (member,)
+        if all(
+            any(owner in partition.synced_regions for owner in entries[number].owners)
+            for entries in self.ring.remote_entries
+        ):
             self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
 
     def waits_only_for_remote(self, number: int) -> bool:
