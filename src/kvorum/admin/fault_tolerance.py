@@ -121,6 +121,9 @@ def _margin_within(
         risk = f" If {next_node} fails, {next_impact}." if next_impact else ""
         missing_nodes = "a node" if lacking == 1 else f"{lacking} nodes"
         shortage = f"Each record has only {replicas_left} instead of {topology.n}."
+        w = max((table.w for table in tables), default=0)
+        if replicas < w:
+            shortage += f" Writes with w={w} are acknowledged by only {counted(replicas, 'node')}."
         parts.append(f"{shortage}{risk} Add {missing_nodes}.")
     elif next_impact:
         parts.append(f"If {next_node} fails, {next_impact}.")

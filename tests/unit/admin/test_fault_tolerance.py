@@ -53,6 +53,12 @@ NOTHING = "nothing can be read or written"
         (1, 3, 0, [LOOSE],
          f"Each record has only 1 replica instead of 3. If the node fails, {NOTHING}. Add 2 "
          "nodes."),
+        (1, 3, 0, [PLAIN, LOOSE],
+         "Each record has only 1 replica instead of 3. Writes with w=2 are acknowledged by only "
+         f"1 node. If the node fails, {NOTHING}. Add 2 nodes."),
+        (2, 3, 0, [STRICT],
+         "Each record has only 2 replicas instead of 3. Writes with w=3 are acknowledged by only "
+         f"2 nodes. If one more node fails, {NOTHING}. Add a node."),
         (1, 1, 0, [PLAIN], f"If the node fails, {NOTHING}."),
         (2, 2, 0, [PLAIN], f"If one node fails, {NOTHING}."),
         (3, 2, 0, [PLAIN, ATOMIC], "If one node fails, some requests for table seats are refused."),
