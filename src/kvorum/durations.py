@@ -188,6 +188,9 @@ HINT_CREDIT: Final = Derived("hint_credit", lambda: 3 * HINT_OFFER_INTERVAL.us)
 
 # Regions.
 
+# A new region delays requests for this long in each step of its start. The client then still has
+# time to receive the refusal (``protocol/replicas/new_region.py``).
+NEW_REGION_WAIT: Final = Derived("new_region_wait", lambda: CLIENT_TIMEOUT.us // 2)
 # The shortest interval between two probes of the replication lag.
 LAG_PROBE_INTERVAL: Final = Scalable("lag_probe_interval", 250_000)
 # Up to this replication lag, each write is assumed to reach the other region as it happens, without

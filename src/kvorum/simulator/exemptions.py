@@ -74,6 +74,11 @@ class Exemption(Enum):
         "operate/cluster.md#remove-dead-nodes-automatically",
         "this loses writes that were only on that node's disk",
     )
+    # A put with fewer than ``w`` acknowledgments, if every owner in its region has given one.
+    TOO_FEW_OWNERS = Limit(
+        "concepts.md#three-outcomes",
+        "In a region with fewer than `w` nodes, all of them have it",
+    )
     # Replicas that an older release has put on one machine, until ``kvorum spread`` has run.
     OLDER_PLACEMENT = Limit(
         "operate/upgrade.md#spread-the-replicas-over-the-machines",
@@ -189,6 +194,7 @@ class Exemption(Enum):
         "A slow write also delays the client's later writes of that record",
     )
     # A slow request whose node had just started, and was waiting for its peers to confirm its data.
+    # Also a request whose timeout is shorter than the start of new regions.
     STARTING_NODE = Limit(
         "reference/python.md#errors-and-retries",
         "A request waits within its timeout if only a node that has just started could serve it",
@@ -252,12 +258,6 @@ class Exemption(Enum):
         "limitations.md#after-several-faults-at-once",
         "Some damage is found late",
     )
-    # A request in the first seconds of a cluster whose regions were started by hand.
-    NEW_REGIONS = KnownFault(
-        "new regions refuse requests instead of delaying them",
-        "operate/regions.md#create-a-cluster-with-regions",
-        "For the first few seconds, the nodes refuse writes",
-    )
     # The hints for one owner, after a partition has moved.
     READDRESSED_HINTS = KnownFault(
         "hints exceed their limit after a partition has moved",
@@ -276,12 +276,6 @@ class Exemption(Enum):
         "a replica that restarts or catches up lacks the put ids of compacted entries",
         "reference/dynamodb.md#outages",
         "Retries can also fail for a minute after a node",
-    )
-    # A put with fewer than ``w`` acknowledgments, in a region that has fewer than ``w`` owners.
-    TOO_FEW_OWNERS = KnownFault(
-        "a region with fewer owners than w lowers the write quorum",
-        "operate/cluster.md#remove-a-node",
-        "In a region with fewer than `w` nodes, a write succeeds as soon as",
     )
     # Up to a quarter more records than two regions need, if both have written the same keys.
     RESENT_CONFLICTS = KnownFault(

@@ -46,11 +46,5 @@ class SimulationObserver:
     def on_death(self, machine: "Machine", power: bool) -> None:
         """Called when a process ends. ``power`` is true if its machine lost power."""
 
-    def on_generations_adopted(self, process: "Process") -> None:
-        """Called when new replicas of a node have finished initializing and become writable.
-
-        A replica is initialized once it has learned the partition's reap generation.
-        """
-
     def on_loss(self, machine: "Machine", loss: Loss) -> None:
         """Called when a machine has entered a loss into the ledger."""

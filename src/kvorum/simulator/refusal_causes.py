@@ -4,7 +4,6 @@ from enum import Enum
 
 from kvorum.errors import KvorumError
 from kvorum.model.cluster import lost_regions
-from kvorum.protocol.requests import forward, quorum_read
 
 
 # Text as a code: these causes share their error codes with others, so a client sees the difference
@@ -12,8 +11,6 @@ from kvorum.protocol.requests import forward, quorum_read
 class RefusalCause(Enum):
     """A cause, and the phrases of which its error messages contain one."""
 
-    NO_COMPLETE_REPLICA = (quorum_read.NO_COMPLETE_REPLICA,)
-    NO_OWNER_REACHABLE = (forward.NO_OWNER_REACHABLE,)
     TOO_FEW_DISKS = ("store data on disk",)
     FENCED = (lost_regions.GIVEN_UP,)
     REGION_REACHABLE = ("so the region is not lost",)

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
-from kvorum.durations import REAP_REPORT_WAIT
+from kvorum.durations import NEW_REGION_WAIT, REAP_REPORT_WAIT
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, successor_of
@@ -46,6 +46,12 @@ def connected_node(is_whole: bool = True) -> OneNode:
     if is_whole:
         partitions = range(harness.ring.partitions)
         harness.node.catch_up.on_synced(2, list(partitions), whole=partitions)
+    return harness.connect()
+
+
+def after_first_seconds(harness: OneNode) -> OneNode:
+    """Let the time pass in which a new region delays requests, and then connect all members."""
+    harness.advance(NEW_REGION_WAIT.us)
     return harness.connect()
 
 
@@ -142,7 +148,7 @@ def test_get_reads_from_remote_region_if_no_local_replica_is_complete() -> None:
 
 
 def test_get_without_complete_local_replica_is_refused_during_network_partition() -> None:
-    harness = connected_node(is_whole=False)
+    harness = after_first_seconds(OneNode(topology=TWO_REGIONS))
     for member in REMOTE_PEERS:
         harness.disconnect(member)
     harness.get(r=1)
@@ -150,8 +156,22 @@ def test_get_without_complete_local_replica_is_refused_during_network_partition(
     assert "no complete replica of the key yet" in harness.client.refused().text
 
 
+def test_first_complete_replica_needs_every_region_since_its_last_loss() -> None:
+    node = OneNode(topology=some_topology(3, 1, regions=("eu", "us", "asia"))).node
+
+    def is_behind_after_sync_with(member: int) -> bool:
+        node.catch_up.on_synced(member, [0], regional=[0])
+        return bool(node.partitions.behind[0])
+
+    assert is_behind_after_sync_with(2)
+    assert is_behind_after_sync_with(2)
+    node.catch_up.on_record_lost(0)
+    assert is_behind_after_sync_with(3)
+    assert not is_behind_after_sync_with(2)
+
+
 def test_get_is_refused_if_the_coordinator_catches_up_only_after_reading_its_replica():
-    harness = connected_node(is_whole=False)
+    harness = after_first_seconds(OneNode(topology=TWO_REGIONS))
     for member in REMOTE_PEERS:
         harness.disconnect(member)
     harness.get(r=1)
@@ -166,7 +186,7 @@ def test_fallback_node_refuses_get_if_no_complete_replica_is_reachable() -> None
     """The owners have refused the get, and the fallback node cannot know why they
     are incomplete.
     """
-    harness = OneNode(topology=some_topology(8, 2, regions=("eu", "us"))).connect()
+    harness = after_first_seconds(OneNode(topology=some_topology(8, 2, regions=("eu", "us"))))
     for member in (2, 4, 6, 8):
         harness.disconnect(member)
     key = next(key for key in map(b"%d".__mod__, range(99)) if 1 in harness.fallbacks_of(key))

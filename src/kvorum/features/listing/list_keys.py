@@ -271,7 +271,8 @@ class KeyPage:
         except Refused as error:
             self._request.refuse(error)
             return
-        if self._end == self._start and self._retries and core.env.now < self._deadline:
+        has_retries = self._retries > 0 and core.env.now < self._deadline
+        if self._end == self._start and (has_retries or core.new_region.delays_requests):
             self._retries -= 1
             self._problem, self._flags, self._size = None, 0, 0
             core.timers.at(core.env.now + RETRY_PAUSE_US, self.survey)

@@ -108,6 +108,7 @@ class ReapGenerations:
         "_reported",
         "_shared",
         "_stale_below",
+        "first_adopted_at",
     )
 
     def __init__(
@@ -137,6 +138,7 @@ class ReapGenerations:
         # The reap generations that each member has most recently reported.
         self._reported: dict[int, _GenerationReport] = {}
         self._first_reported_at = -1
+        self.first_adopted_at = -1  # When this process first initialized a new replica.
         # Digests of the versions that the latest tombstone removal has removed, by partition and
         # key. If a peer sends such a version again, it is not stored.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
@@ -431,6 +433,8 @@ class ReapGenerations:
                 if generation:
                     partitions.adopt(partition, generation, dropped)
         if adopted:
+            if self.first_adopted_at < 0:
+                self.first_adopted_at = self._shared.env.now
             for partition in adopted:
                 partitions.open(partition)
             partitions.store_initializing()

@@ -432,6 +432,15 @@ class PutReplication(ReplyHandler):
             else:
                 self.lost |= owner.bit
             return
+        if (
+            status == NOT_READY
+            and not self.answered
+            and owner.bit & self.replicas.owner_mask
+            and self.requests.core.new_region.delays_requests
+        ):
+            owner.link.wait(self, self.env.now)
+            self.on_overdue(peer)  # A fallback node may be ready sooner.
+            return
         self.failed |= owner.bit
         if (
             status == OVERLOADED

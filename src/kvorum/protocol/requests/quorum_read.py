@@ -34,7 +34,7 @@ from abc import abstractmethod
 from enum import Enum
 from typing import Final
 
-from kvorum.durations import UNRESPONSIVE_AFTER
+from kvorum.durations import PEER_WAIT, UNRESPONSIVE_AFTER
 from kvorum.fault_points import NO_FAULTS
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import Resolution
@@ -48,6 +48,7 @@ from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
+    NOT_READY,
     OTHER_EPOCH,
     OVERDUE,
     RECORD_DAMAGED,
@@ -105,6 +106,8 @@ class RemoteState(Enum):
     # Still in progress, and an owner has reported that it has a large record, which must be read
     # over the connection for large records.
     FETCHING_LARGE = 3
+    # No owner had a complete replica. They are asked again, because this region is new.
+    PAUSED = 4
 
 
 class QuorumRead(ReplyHandler):
@@ -126,7 +129,7 @@ class QuorumRead(ReplyHandler):
         "answered", "catching_up", "client", "core", "counted", "env", "failed", "generation",
         "has_waited", "key", "local_state", "partition_key", "queried", "r", "refused",
         "remote_state", "replicas", "request", "requested_r", "sloppy", "started_at", "table",
-        "unqueried_owners", "was_unfilled", "write_quorum",
+        "unqueried_owners", "unready", "was_unfilled", "write_quorum",
     )  # fmt: skip
 
     def __init__(
@@ -175,6 +178,8 @@ class QuorumRead(ReplyHandler):
         # Bit mask of the replicas that refused the read. It excludes replicas that failed because
         # they were unreachable.
         self.refused = 0
+        # Bit mask of the replicas that refused because they do not serve the partition yet.
+        self.unready = 0
         # The owners that have not been queried yet, with the best candidate last.
         self.unqueried_owners = NO_OWNERS
 
@@ -276,7 +281,7 @@ class QuorumRead(ReplyHandler):
 
     def discard_responses(self) -> None:
         """Forget all responses, so that ``start`` can be called again."""
-        self.counted = self.failed = self.refused = self.catching_up = 0
+        self.counted = self.failed = self.refused = self.unready = self.catching_up = 0
         self.remote_state = RemoteState.NOT_STARTED
 
     def _query_next_owner(self) -> bool:
@@ -346,6 +351,15 @@ class QuorumRead(ReplyHandler):
             replica.link.wait(self, self.env.now)
         return True
 
+    def _wait_for_unready(self) -> None:
+        """Query the replicas that were not ready again, after a moment."""
+        unready, self.unready = self.unready, 0
+        self.failed &= ~unready
+        self.refused &= ~unready
+        for replica in self.replicas.by_member.values():
+            if unready & replica.bit:
+                replica.link.wait(self, self.env.now)
+
     # Responses and timeouts.
 
     def count_response(self, bit: int) -> None:
@@ -384,6 +398,8 @@ class QuorumRead(ReplyHandler):
             return
         if status == RECORD_DAMAGED:
             self.on_damaged(peer)
+        if status == NOT_READY:
+            self.unready |= self.replicas.bits[peer]
         self.refused |= self.replicas.bits[peer]
         self._fail(peer)
 
@@ -460,6 +476,9 @@ class QuorumRead(ReplyHandler):
         skips_wait = self.has_waited or (may_lower and self._is_long_outage)
         if not skips_wait and self.wait_for_unreachable(missing):
             return
+        if not may_lower and count_bits(self.unready) >= missing and self._waits_for_new_region:
+            self._wait_for_unready()
+            return
         if not may_lower:
             self.refuse("too few of the key's owners are available")
             return
@@ -521,11 +540,20 @@ class QuorumRead(ReplyHandler):
             self.was_unfilled
             or self.core.partitions.may_need_remote_read(self.key, are_catching_up)
         ):
-            self.refuse(NO_COMPLETE_REPLICA)
+            if self._waits_for_new_region:
+                self.remote_state = RemoteState.PAUSED
+                self.core.timers.at(self.env.now + PEER_WAIT.us, self._repeat_remote_read)
+            else:
+                self.refuse(NO_COMPLETE_REPLICA)
         elif has_remote_data and not (self._has_complete_owner or are_catching_up):
             self.refuse(REMOTE_DATA_MISSING)
         else:
             self.on_quorum()
+
+    def _repeat_remote_read(self) -> None:
+        if not self.answered and self.remote_state is RemoteState.PAUSED:
+            self.remote_state = RemoteState.NOT_STARTED
+            self._finish_after_remote_read()
 
     def expire(self) -> None:
         """Hook: end the read because it has timed out."""
@@ -545,6 +573,11 @@ class QuorumRead(ReplyHandler):
     def has_r_responses(self) -> bool:
         """Whether there are ``r`` responses, counting those of owners that might lack writes."""
         return self.is_quorum(self.counted | self.catching_up)
+
+    @property
+    def _waits_for_new_region(self) -> bool:
+        has_time = self.env.now < self.started_at + self.core.requests.timeout_us
+        return has_time and self.core.new_region.delays_requests
 
     @property
     def _needs_all(self) -> bool:

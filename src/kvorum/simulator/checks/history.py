@@ -78,10 +78,6 @@ class History(OutcomeObserver):
         self._dead_ranges.on_turn(process, overlay_before)
 
     @override
-    def on_generations_adopted(self, process: "Process") -> None:
-        self._world.checks.on_generations_adopted(process)
-
-    @override
     def on_put_received(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         put = PutRequest(payload)
         port.puts[put.number] = put.put_id

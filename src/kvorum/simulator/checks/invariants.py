@@ -89,7 +89,6 @@ from kvorum.errors import (
     KvorumError,
     OutcomeUnknown,
     Overloaded,
-    QuorumNotMet,
     Throttled,
     TooManySiblings,
     UnknownTable,
@@ -133,7 +132,7 @@ if TYPE_CHECKING:
 
 FRAME_HEAD: Final = 4
 # The regions of a new cluster must become readable within this time.
-FIRST_SYNC_US: Final = 6_000_000
+FIRST_SYNC_US: Final = 3_000_000
 LATE_MARGIN_US: Final = 1_000
 # The time that a node is given to scan a partition again and complete a round of tombstone removal.
 REAP_ROUND_US: Final = 10 * SECOND
@@ -151,16 +150,6 @@ class InvariantChecker:
         # Tables whose settings have been lost on all nodes, through faults that are allowed to lose
         # data.
         self.lost_tables: dict[str, None] = {}
-        # By member and partition: when the replica first became ready to serve. A new replica must
-        # first learn the partition's reap generation.
-        self._initialized_at: dict[tuple[int, int], int] = {}
-
-    def on_generations_adopted(self, process: "Process") -> None:
-        """Record which replicas of a node have finished initializing."""
-        member, now = process.machine.member, self._world.schedule.now
-        for partition, generation in enumerate(process.node.partitions.writable):
-            if generation >= 0:
-                self._initialized_at.setdefault((member, partition), now)
 
     # Checks of put responses, which run when the coordinator sends the response.
 
@@ -580,9 +569,7 @@ class InvariantChecker:
                     f"{copy.version.write.text}, which {copy.machine.name} holds",
                 )
 
-    def check_error(
-        self, what: str, error: KvorumError, key: bytes, started_at: int, table: str = ""
-    ) -> None:
+    def check_error(self, what: str, error: KvorumError, started_at: int, table: str = "") -> None:
         """Check that a request's error is justified.
 
         Before the first fault, the only valid causes are resource limits and a lack of disks.
@@ -600,52 +587,19 @@ class InvariantChecker:
         world.fail_unless(
             Exemption.CONCURRENT_DROP.when(table in self.drop_begun and meets_drop)
             or Exemption.OVERLOAD.when(is_overloaded)
-            or Exemption.NEW_REGIONS.when(self._is_refused_before_first_sync(error))
-            or Exemption.NEW_REGIONS.when(
-                self._is_refused_while_initializing(error, key, started_at)
-            )
             or Exemption.FAILED_REQUEST.when(world.fault_injected or not world.plan.patient)
+            or Exemption.STARTING_NODE.when(self._has_waited_for_first_sync(started_at))
             or Exemption.TOO_FEW_DISKS.when(lacks_disks),
             "",
             f"unavailable: {what} failed although no fault was injected: {error}",
         )
 
-    def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
-        """Return whether a read was refused because a new cluster's regions had not synced yet.
-
-        Nodes that are started by hand cannot tell a new cluster from a region that has lost its
-        disks. They are right to refuse reads until the first round of anti-entropy has ended.
-        """
-        return (
-            self._world.plan.started_by_hand
-            and self._world.schedule.now < FIRST_SYNC_US
-            and RefusalCause.NO_COMPLETE_REPLICA.explains(error)
-        )
-
-    def _is_refused_while_initializing(
-        self, error: KvorumError, key: bytes, started_at: int
-    ) -> bool:
-        """Return whether a request began before all of the key's owners were ready.
-
-        A node that is started by hand does not serve an empty replica until it has heard from the
-        other regions, because those regions might be the only ones that know of earlier tombstone
-        removals. This can take a while: a node that started before its peers reaches them only with
-        its next connection attempt.
-        """
-        world = self._world
-        if not (world.plan.started_by_hand and world.remote_rings and key):
-            return False
-        lacks_owners = RefusalCause.NO_OWNER_REACHABLE.explains(error) or isinstance(
-            error, QuorumNotMet
-        )
-        if world.schedule.now >= FIRST_SYNC_US or not lacks_owners:
-            return False
-        partition = world.ring.partition_of_engine_key(key)
-        return any(
-            self._initialized_at.get((owner, partition), started_at) >= started_at
-            for ring in (world.ring, *world.remote_rings)
-            for owner in ring.owners(partition)
-        )
+    def _has_waited_for_first_sync(self, started_at: int) -> bool:
+        """Return whether a request's whole timeout has passed before new regions had to sync."""
+        plan, now = self._world.plan, self._world.schedule.now
+        timeout_us = min(plan.client_timeout, plan.config.request_timeout_ms * 1000)
+        has_new_regions = plan.started_by_hand and bool(self._world.remote_rings)
+        return has_new_regions and started_at + timeout_us <= now < plan.stretched(FIRST_SYNC_US)
 
     def check_deadline(self, what: str, started_at: int) -> None:
         """Check that a request completed by its deadline."""

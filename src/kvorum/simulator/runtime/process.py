@@ -120,8 +120,6 @@ class SimulatedEnvironment(Environment):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
         if event == "layout_converted":
             machine.check_rollback()
-        if event == "generations_adopted":
-            machine.world.observer.on_generations_adopted(self._process)
         if event == "topology_in_force":
             machine.world.on_topology(machine, self._process.node.ring.topology)
 

@@ -255,7 +255,7 @@ class AtomicWorkload:
             if not isinstance(error, OutcomeUnknown) and operation.kind != READ:
                 # The write was definitely refused, so it must not be among the applied writes.
                 operation.refused = True
-            world.checks.check_error(name, error, self._keys.get(key, b""), operation.began)
+            world.checks.check_error(name, error, operation.began)
         world.count(f"atomic {operation.kind} {type(error).__name__ if error else 'ok'}")
         world.schedule.note(f"{name} {operation.value!r}: {error or operation.seen or 'ok'}")
 

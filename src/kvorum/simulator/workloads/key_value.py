@@ -311,9 +311,8 @@ class SimulatedClient(SimulatedIoAdapter):
         error = request.error
         if error is not None:
             self.world.count(f"get {type(error).__name__}")
-            key = self._engine_key(request)
             self.world.checks.check_error(
-                operation.name, error, key, operation.started_at, operation.table.name
+                operation.name, error, operation.started_at, operation.table.name
             )
             self.world.schedule.note(f"{self.name} {operation.kind} {operation.name}: {error}")
             return
@@ -411,13 +410,9 @@ class SimulatedClient(SimulatedIoAdapter):
             self.contexts[operation.name] = stored.context
         elif isinstance(error, OutcomeUnknown):
             write.outcome = UNKNOWN
-            world.checks.check_error(
-                write.text, error, self._engine_key(put), operation.started_at, write.table.name
-            )
+            world.checks.check_error(write.text, error, operation.started_at, write.table.name)
         else:
-            world.checks.check_error(
-                write.text, error, self._engine_key(put), operation.started_at, write.table.name
-            )
+            world.checks.check_error(write.text, error, operation.started_at, write.table.name)
             write.outcome = REFUSED
             if write.versions:
                 world.fail(

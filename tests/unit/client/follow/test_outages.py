@@ -1,6 +1,7 @@
 """Consumers, triggers and their commands that start or run during an outage."""
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable, Iterator
 
@@ -70,7 +71,7 @@ def by_watch_command(client: Client) -> list[str]:
 
 
 def print_key(change: kvorum.Change[str]) -> None:
-    print(change.key)
+    sys.stdout.write(f"{change.key}\n")
 
 
 def by_trigger_command(client: Client) -> list[str]:
@@ -199,6 +200,7 @@ def test_delete_and_expiry_are_delivered_while_a_replica_cannot_catch_up(cluster
     assert by_follow(client) == ["new"]
     cluster.kill("bc")
     cluster.start("b")
+    cluster.sleep(15)
     table.delete("old")
     cluster.later(600)
     assert table.get("old").may_miss_acknowledged
@@ -215,6 +217,7 @@ def test_missing_record_is_no_delete_until_the_replicas_have_caught_up(cluster):
         cluster.sleep(10)
     cluster.kill("bc")
     cluster.start("b")
+    cluster.sleep(15)
     changes = table.follow("copy", timeout_seconds=5)
     with pytest.raises(QuorumNotMet):
         next(changes)
