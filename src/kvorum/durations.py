@@ -146,6 +146,9 @@ MOVE_STEP: Final = Scalable("move_step", 500_000)
 
 # Raft.
 
+# After a restart, a node waits this long for the other owners, which could reveal that its disk was
+# rolled back. It leaves a request time for an election before the node's timeout.
+WITNESS_WAIT: Final = Duration("witness_wait", _SETTINGS.request_timeout_ms * 1000 * 4 // 5)
 # A leader that was heard from within this time is assumed to be alive.
 LEADER_CONTACT: Final = Scalable("leader_contact", 300_000)
 # A leader may take this long to respond when it is asked for a heartbeat.

@@ -18,7 +18,7 @@ READERS = {
     "has_lost_state": (),
     "lost_only_records": (),
     "hung_us": ("protocol/inspection/status.py",),
-    "rollbacks.awaited": ("protocol/inspection/status.py",),
+    "confirmation.witnesses": ("protocol/inspection/status.py",),
     "is_in_place": ("server/",),  # It opens the files accordingly.
     # For speed, the replica enforces this polled condition directly.
     "sits_out": ("protocol/requests/replica_handler.py",),
@@ -58,5 +58,5 @@ def test_only_the_health_package_reads_the_flags_behind_a_condition() -> None:
 
 
 def test_decision_on_a_flag_is_detected() -> None:
-    source = "if core.rollbacks.awaited or partition.awaited:\n    status.non_voting = b''\n"
-    assert forbidden_reads("admin/new.py", source) == ["admin/new.py:1: rollbacks.awaited"]
+    source = "if core.confirmation.witnesses or partition.awaited:\n    status.non_voting = b''\n"
+    assert forbidden_reads("admin/new.py", source) == ["admin/new.py:1: confirmation.witnesses"]

@@ -27,7 +27,7 @@ from kvorum.backup.state import BackupState
 from kvorum.backup.trigger_state import with_new_table_ids
 from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.client.inspection_results import TableDescription, answers_in, describe_tables
-from kvorum.client.ops.control_requests import ControlRequest, make_create_table
+from kvorum.client.ops.control_requests import ControlRequest, make_create_table, make_list_tables
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import views_of
@@ -91,7 +91,7 @@ class Restore:
         """
         client = self._client
         marker = self._temporary_name("")
-        existing = {table.name: table for table in client.tables()}
+        existing = {table.name: table for table in _tables(client)}
         if marker not in existing:
             self._require_empty(sorted(existing.keys() - {DEFAULT_TABLE}))
             # This empty table marks the restore as unfinished. It is dropped when the restore
@@ -151,7 +151,7 @@ class Restore:
                 f"command connected with ({error}). Set the environment variable KVORUM_SECURE "
                 "to the path of cluster.pem, and run the same command again"
             ) from None
-        return self._restored(sorted(table.name for table in client.tables()))
+        return self._restored(sorted(table.name for table in _tables(client)))
 
     def run_table(self, name: str, new_name: str = "") -> Restored:
         """Restore one table, specified by name or id, as a new table."""
@@ -169,7 +169,7 @@ class Restore:
                 f"--as {new_name!r}: a table name consists of up to 128 ASCII letters, digits, "
                 "underscores, periods and hyphens"
             )
-        if any(table.name == new_name for table in self._client.tables()):
+        if any(table.name == new_name for table in _tables(self._client)):
             raise SettingsInvalid(
                 f"table {new_name!r} already exists; give the restored table another name with --as"
             )
@@ -316,7 +316,7 @@ class Restore:
         """
         retry = Retry(self._client.runtime)
         while True:
-            existing = self._client.tables()
+            existing = _tables(self._client)
             # Ignore the suffix of a DynamoDB storage table's name, which a restore can change.
             listed = {parse_storage_name(table.name) or table.name for table in existing}
             missing = [name for name in names if (parse_storage_name(name) or name) not in listed]
@@ -339,3 +339,8 @@ class Restore:
 def _owned(topology: Topology, member: Member) -> list[int]:
     entries = enumerate(topology.partitions)
     return [partition for partition, entry in entries if member.id in entry.owners]
+
+
+def _tables(client: Client) -> list[TableDescription]:
+    """List the tables without a warning, because a restore fails anyway without the voters."""
+    return describe_tables(client.runtime.run(make_list_tables()))

@@ -36,7 +36,7 @@ COMPILED: Final = {
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage prefetch replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
-    " leader log open_checks primary_region retention upkeep",
+    " leader log open_checks primary_region retention terms upkeep",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",

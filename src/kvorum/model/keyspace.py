@@ -70,7 +70,7 @@ KEY_NOTE_REAPED: Final = b"\x00note-reaped"
 KEY_NOTE_SKIPPED: Final = b"\x00note-skipped"
 # The sizes of the engine and of its records when disk space was shortest (u64 each).
 KEY_PEAK: Final = b"\x00peak"
-# The ``RollbackState`` (msgpack), once the node has found that its disk was rolled back.
+# The ``RollbackState`` (msgpack), which has the rollbacks of this disk that the node has found.
 KEY_ROLLBACK: Final = b"\x00rollback"
 KEY_SCRUB: Final = b"\x00scrub"  # The Merkle leaf at which the scrub continues (u32).
 # The members that may have the last replica of a write, as a msgpack map from the member id to the

@@ -58,6 +58,8 @@ class Confirmation:
         # The members that have checked this node's disk in a handshake, and whether each was blank
         # at that time. Every Raft entry reads this, so it is not behind a method.
         self.met: dict[int, bool] = {}
+        # After a restart: the other owners that have yet to check the disk (``rollbacks.py``).
+        self.witnesses: set[int] = set()
         # The newest topology epoch that each member has reported.
         self.epochs: dict[int, int] = {}
         # When each member last had no table or user that this node lacked.
@@ -75,6 +77,10 @@ class Confirmation:
         """Record a handshake, after this node has reacted to any rollback that it has revealed."""
         self.met[member] = is_blank
         self.check_if_cluster_is_new()
+
+    def of_disk(self, partition: int) -> bool:
+        """Return whether no owner of a partition can still reveal a rollback of this disk."""
+        return not self.witnesses or self.witnesses.isdisjoint(self._ring.owners(partition))
 
     # The topology.
 

@@ -27,7 +27,7 @@ from kvorum.server.logging_setup import log_traceback, redact
 from kvorum.server.member_names import MemberNames
 
 WARNINGS: Final = (
-    "disk_rolled_back", "identity_not_saved", "certificate_not_renewed",
+    "disk_rolled_back", "log_diverged", "identity_not_saved", "certificate_not_renewed",
     "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",
     "disk_hung", "damage_found", "peer_damaged",
     "limit_reached",

@@ -87,8 +87,8 @@ class Exemption(Enum):
 
     # A node that keeps running with a bad disk or clock.
 
-    # The atomic keys of a node's partitions, from the moment at which its disk image is restored.
-    # Also after a copy of its files that lacks only the last half second.
+    # The atomic keys of a node's partitions, if no witness reveals the rollback of its disk within
+    # the wait after a start. Later writes must still survive, unless there is no witness at all.
     ROLLED_BACK_VOTER = Limit(
         "operate/failures.md#a-disk-was-rolled-back",
         "the node can vote in Raft elections without the writes that it had acknowledged",

@@ -10,7 +10,7 @@ from typing import Final
 from kvorum.features.atomic.raft.append_entries import HAS_CHECKS, decode_append_entries
 from kvorum.features.atomic.raft.cross_checks import split_checks
 from kvorum.features.atomic.raft.entry import changes_of, is_refusal
-from kvorum.features.atomic.raft.log import leader_of_term
+from kvorum.features.atomic.raft.terms import is_timed, leader_of_term
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.wire.messages import Message
@@ -42,8 +42,13 @@ class RaftFormatter:
         self._host = host
         self._key = key
         self._origins: dict[int, int] = {}  # The index that is shown as #0, by partition.
+        self._timed: dict[int, int] = {}  # Timed terms are numbered as they appear.
 
     def term(self, term: int) -> str:
+        if is_timed(term):
+            number = self._timed.setdefault(term >> 16, len(self._timed) + 1)
+            candidate = leader_of_term(term)
+            return f"timed term {number}{self._host(candidate) if candidate else ''}"
         return f"term {term >> 16}{self._host(leader_of_term(term))}" if term else "no term"
 
     def index(self, partition: int, index: int) -> str:

@@ -217,7 +217,7 @@ class TraceFormatter:
         if version is None:
             # The dot of an atomic record begins with its Raft term instead of a random actor.
             term = int.from_bytes(dot[:8], "big")
-            return f"({self.raft.term(term) if 0 < term < 1 << 32 else dot.hex()})"
+            return f"({self.raft.term(term) if 0 < term < 1 << 52 else dot.hex()})"
         name = self._actors.get(dot[:12])
         if name is None:
             count = self._actor_counts[version.member] = (

@@ -17,6 +17,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.rebalancing.next_topology import Planner
+from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
@@ -309,6 +310,9 @@ def test_raft_scenario_fails_only_with_its_deliberate_mistake(
     if not is_correct:
         mistake(monkeypatch)
     monkeypatch.setattr(RAFT_LOG_BYTES, "value", -1)  # Compact entries as soon as they are applied.
+    if scenario in (vote_before_a_crash, two_leaders_start_the_log):
+        # The wait after a restart would hide these mistakes, but Raft must not depend on it.
+        monkeypatch.setattr(Confirmation, "of_disk", lambda self, partition: True)
     violations = scenario_failures(scenario, planner_disabled())
     assert bool(violations & {"not atomic", "split log"}) is not is_correct, violations
     assert not is_correct or not violations

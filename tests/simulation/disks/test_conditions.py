@@ -270,6 +270,7 @@ SCENARIOS = {
     Condition.CORRUPT_CHANGE: corrupt_change,
     Condition.LOST_STATE: lose_end_of_log,
     Condition.UNCONFIRMED_COPY: copy_directory,
+    Condition.UNCONFIRMED_START: Lab.restart,
     Condition.CLOCK_IN_DOUBT: Lab.restart,
     Condition.UNREADABLE_LOG: make_log_unreadable,
     Condition.NO_MAJORITY: isolate,

@@ -3,10 +3,14 @@
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 
+from kvorum import connect
 from kvorum.errors import NoNodeReachable, QuorumNotMet
 from kvorum.model.quorum import Durability
+from kvorum.model.records.causal_context import context_clock
 from kvorum.protocol.health import disk_marks
+from kvorum.protocol.members import handshake
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
 from kvorum.storage import identity
@@ -37,11 +41,11 @@ def start(cluster: Cluster, nodes: str) -> None:
     cluster.sleep(3)
 
 
-def roll_back_b(cluster: Cluster, is_image: bool) -> None:
+def roll_back_b(cluster: Cluster, is_image: bool, rounds: int = 1) -> None:
     """Commit writes on a and b only, stop all nodes, and remove those writes from b's disk."""
     snapshot = cluster._machine("b").snapshot(is_image)
     cluster.kill("c")
-    for seat in SEATS:
+    for seat in SEATS * rounds:
         cluster.client().table("seats").set(seat, b"ann")
     cluster.sleep(1)
     cluster.lose_power("ab", at_once=True)
@@ -112,6 +116,68 @@ def test_moved_directory_waits_only_once(cluster: Cluster, ended_by: str) -> Non
     start(cluster, "b")
     assert cluster.client().table("seats").get(SEATS[0]).value == b"free"
     assert not status_of_b(cluster).rollback_detected
+
+
+def test_restarted_node_waits_for_a_witness_that_is_briefly_absent(cluster: Cluster) -> None:
+    roll_back_b(cluster, is_image=True)
+    cluster.start("bc", at_once=True)
+    cluster._world.schedule.after(3 * SECOND, cluster._machine("a").start)
+    assert {one.value for one in cluster.client("c").table("seats").get_many(SEATS)} == {b"ann"}
+
+
+def test_later_writes_win_when_the_only_witness_returns_late(cluster: Cluster) -> None:
+    roll_back_b(cluster, is_image=True, rounds=10)
+    cluster.start("bc")
+    seats = cluster.client("c").table("seats")
+    seats.set_many(dict.fromkeys(SEATS[:4], b"bob"))
+    seats.delete(SEATS[4])
+    cluster.start("a")
+    cluster.sleep(5)
+    cluster.kill("c")
+    seats = cluster.client("a").table("seats")
+    assert [seats.get(seat).values for seat in SEATS] == [(b"bob",)] * 4 + [()] + [(b"ann",)] * 3
+
+
+@pytest.mark.parametrize("absent", ["nobody", "an older release", "this release"])
+def test_indexes_jump_only_without_an_owner_that_knows_timed_terms(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, absent: str
+) -> None:
+    if absent == "an older release":
+        announce = handshake.announce
+        monkeypatch.setattr(
+            handshake,
+            "announce",
+            lambda one, kinds: announce(replace(one, timed_terms=one.name != "c"), kinds),
+        )
+    seats = cluster.client().table("seats")
+    before = context_clock(seats.get(SEATS[0]).context)
+    for nodes in ("c", "b" if absent == "nobody" else "bc"):
+        cluster.kill(nodes)
+        cluster.start(nodes[0])
+        cluster.sleep(5)
+    seats.set(SEATS[0], b"ann")
+    assert (context_clock(seats.get(SEATS[0]).context) > before + SECOND) == (
+        absent == "this release"
+    )
+
+
+def test_image_of_a_stopped_node_does_not_reuse_dots_without_its_witness(cluster: Cluster) -> None:
+    def put_at_b(value: bytes) -> None:
+        with connect(cluster.address("b"), only_given=True) as client:
+            client.table("default").put("cart", value)
+
+    b = cluster._machine("b")
+    b.stop_clean()
+    snapshot = b.snapshot(image=True)
+    cluster.kill("c")
+    cluster.start("b")
+    put_at_b(b"book")
+    cluster.kill("ab")
+    b.restore(snapshot)
+    cluster.start("bc")
+    put_at_b(b"pen")
+    cluster.start("a")
+    assert set(cluster.client().table("default").get("cart", r=3).values) == {b"book", b"pen"}
 
 
 def test_new_disk_is_not_a_rollback(cluster: Cluster) -> None:

@@ -383,6 +383,8 @@ class OneNode:
                 self.node.on_control(member, GenerationStates([]))
                 self.node.catch_up.on_synced(member, list(range(self.ring.partitions)))
                 self.node.confirmation.on_synced_with(member)
+            self.node.confirmation.witnesses.clear()
+            self.node.conditions.changed()
             self.env.reported.clear()
 
     def _open(self) -> Store:

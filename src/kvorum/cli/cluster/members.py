@@ -29,7 +29,7 @@ from kvorum.cli.cluster.member_selection import (
     members_to_remove,
     subject_keys,
 )
-from kvorum.cli.cluster.node_statuses import statuses_of
+from kvorum.cli.cluster.node_statuses import statuses_of, tables_of
 from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
 from kvorum.cli.cluster.removal_checks import (
     check_removal,
@@ -317,7 +317,9 @@ def _warn_of_too_few_nodes(
 ) -> None:
     """Warn if fewer nodes or machines remain than the replication factor needs."""
     *others, last = members
-    margin = margin_without(with_state(topology, others, "leaving"), client.tables(), last.name)
+    margin = margin_without(
+        with_state(topology, others, "leaving"), tables_of(client, {}), last.name
+    )
     if margin.lacking:
         out.note(Styled(f"Without {label}: {margin.text}", YELLOW))
     elif shortage := machine_shortage(topology, members):

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Annotated, NamedTuple
 
 from kvorum.admin.json_views import instant_text, member_name, text_document
+from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.cli.data.export import atomic_output
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -225,7 +226,7 @@ class _StaleCopyScan:
         self.names = [node] if node else [member.name for member in client.topology.members]
         # The error of each node that could not be queried, by node name.
         self.unanswered: dict[str, str] = {}
-        self.tables = {table.table_id: table.name for table in client.tables()}
+        self.tables = {table.table_id: table.name for table in tables_of(client, {})}
 
     def __iter__(self) -> Iterator[StaleCopyOnNode]:
         for name in self.names:

@@ -24,6 +24,7 @@ from kvorum.simulator.plans.generate_layouts import draw_layouts
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.generate_snapshots import draw_snapshots
 from kvorum.simulator.plans.generate_space import draw_space
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
@@ -104,6 +105,9 @@ Forgetting = Annotated[
 Machines = Annotated[
     bool, "--machines", "Run several nodes on each machine, and make them fail together."
 ]
+Snapshots = Annotated[
+    bool, "--snapshots", "Restore a snapshot of a disk while other nodes stall or are down."
+]
 Space = Annotated[bool, "--space", "Use small disks, which clients or repairs would fill."]
 Layouts = Annotated[
     bool, "--layouts", "Keep converting the nodes between both layouts, beside the other workloads."
@@ -134,6 +138,7 @@ VARIANTS = {
     " --space": draw_space,
     " --listings": draw_listings,
     " --layouts": draw_layouts,
+    " --snapshots": draw_snapshots,
 }
 
 
@@ -206,6 +211,7 @@ def simulate(
     machines: Machines = False,
     space: Space = False,
     layouts: Layouts = False,
+    snapshots: Snapshots = False,
     scale_durations: ScaleDurations = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
@@ -225,6 +231,7 @@ def simulate(
             "--machines": machines,
             "--space": space,
             "--layouts": layouts,
+            "--snapshots": snapshots,
             "--listings": listings,
             "--regions": regions,
         },

@@ -11,6 +11,7 @@ from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.dynamodb_names import (
     CATALOG_TABLE,
     FUNCTION_PREFIX,
+    STREAM_ORDER_PREFIX,
     is_storage_name,
     native_write_refusal,
     parse_storage_name,
@@ -57,6 +58,12 @@ def unlock_due_at(table: TableSettings, stored: bytes, wall: int) -> tuple[int, 
         return UNLOCK, 0  # The lock was made with a wrong clock.
     times = (lock.at + TRANSACTION_TIMEOUT_US.value, lock.old_expiry, lock.new_expiry)
     return UNLOCK, min([time for time in times if time > 0])
+
+
+def is_stream_order(table: TableSettings | None, partition_key: bytes) -> bool:
+    """Return whether readers take a key's record index for a log index (``shard_order.py``)."""
+    is_catalog = table is not None and table.name == CATALOG_TABLE
+    return is_catalog and partition_key.startswith(STREAM_ORDER_PREFIX)
 
 
 def is_index_entry(table: TableSettings | None, stored: bytes) -> bool:

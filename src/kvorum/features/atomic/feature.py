@@ -9,7 +9,7 @@ Start reading at ``raft/__init__.py``, which maps the Raft paper to the modules.
   in the backup, and change feed consumers are told that their position belongs to another history
   (``change_feed.py``).
 - **A wrong wall clock** does not affect Raft, except that it determines the first index of a new
-  log. Timeouts use the monotonic clock, and later indexes are consecutive.
+  log, and timed terms (``raft/terms.py``). Timeouts use the monotonic clock.
 """
 
 from collections.abc import Callable, Mapping
@@ -160,6 +160,7 @@ class AtomicTables(Feature):
     def on_connected(self, member: int) -> None:
         self.requests.fences.of_node.on_connected(member)
         self.groups.on_connected(member)
+        self.elections.resume_held_requests()
 
     @override
     def on_accepted(self, member: int) -> None:
@@ -235,6 +236,7 @@ class AtomicTables(Feature):
     def on_probe_interval(self) -> None:
         meter = self._core.space.meter
         self.groups.retention.fit_disk(meter.capacity, meter.stores)
+        self.elections.resume_held_requests()
         self.upkeep.check_logs()
         self.histories.start_rounds()
         self.entry_repair.start()

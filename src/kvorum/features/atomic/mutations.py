@@ -13,7 +13,8 @@ put. The result of a function must therefore depend only on its arguments.
 former holders of a lock. It increases with every change of a key, and normally equals the log index
 of the entry that wrote the record. However, a backup may come from a cluster with higher log
 indexes. A restored key, even a deleted one, then continues from the record index that it had. So do
-all later changes in the same log, until the log index has caught up.
+all later changes in the same log, until the log index has caught up. Timed terms raise the record
+indexes too (``raft/terms.py``).
 
 **Conditions.** A put with a context succeeds if the key still has the version that the context was
 read from, or if the key had no value then and has none now. The context ``ABSENT`` requires that

@@ -40,6 +40,7 @@ from kvorum.features.atomic.dynamodb_storage import (
     confirmation_time,
     dynamodb_storage_refusal,
     is_index_entry,
+    is_stream_order,
     unlock_due_at,
 )
 from kvorum.features.atomic.forgotten_puts import may_have_forgotten
@@ -691,13 +692,20 @@ class AtomicRequests(TableKind):
         record = self._newest_record(key, leader)
         if record and expires_by(record, self._core.clocks.wall):
             log_index = leader.log.last_index + 1
-            index = next_record_index(record, leader.log.next_record_index)
+            index = self._next_index(key, partition_key, record, leader.log)
             tombstone = pack_value(
                 _dot(leader.term, log_index), index, 0, NO_PUT_ID, True, b"", b""
             )
             self._append(
                 leader, key, partition_key, lww_record(tombstone), NO_PUT_ID, EXPIRED, record
             )
+
+    def _next_index(self, key: bytes, partition_key: bytes, record: bytes, log: RaftLog) -> int:
+        """Return the record index for the next entry's change of ``record``."""
+        minimum, log_index = log.next_record_index, log.last_index + 1
+        if minimum > log_index and is_stream_order(self._table(table_id_of(key)), partition_key):
+            minimum = log_index
+        return next_record_index(record, minimum)
 
     def _handle_duplicate(
         self, request: AtomicRequest, put: PutRequest, leader: RaftLeader
@@ -775,7 +783,7 @@ class AtomicRequests(TableKind):
         log_index = leader.log.last_index + 1
         dot, index = (
             _dot(leader.term, log_index),
-            next_record_index(record, leader.log.next_record_index),
+            self._next_index(request.key, put.partition_key, record, leader.log),
         )
         function = function_of(put)
         if function is not None:

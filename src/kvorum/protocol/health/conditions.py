@@ -70,6 +70,11 @@ class Condition(Enum):
     LOST_STATE = CHOOSE_TOPOLOGY, "may have lost its latest state"
     # The data directory is a copy, and an owner has yet to confirm that the copy is current.
     UNCONFIRMED_COPY = RAFT, "cannot vote in {partitions}, because its data directory is a copy"
+    # The node has just restarted, and an owner that could reveal a rollback has not responded.
+    UNCONFIRMED_START = (
+        RAFT,
+        "has restarted, and waits for an owner before it votes in {partitions}",
+    )
     # The reserve is nearly used up too, and the other owners have a majority without this node.
     DISK_EXHAUSTED = CAMPAIGN | LEAD | APPEND, "has no space for the Raft logs of {partitions}"
     # The wall clock would decide when values expire.

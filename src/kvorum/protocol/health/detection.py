@@ -15,8 +15,7 @@ def conditions_of(core: Core) -> Conditions:
         return str(fault or (space.refusal_text() if space.is_full else buffer.refusal or ""))
 
     def awaits_witness(number: int) -> bool:
-        awaited = core.rollbacks.awaited
-        return len(awaited) > 0 and any(owner in awaited for owner in core.ring.owners(number))
+        return core.rollbacks.is_waiting and not core.confirmation.of_disk(number)
 
     def is_damaged() -> bool:
         return core.refills.report.is_in_place
@@ -38,7 +37,8 @@ def conditions_of(core: Core) -> Conditions:
         conditions.poll(condition, applies, of_node=True)
     conditions.detect(Condition.UNVERIFIED, lambda number: partitions.current[number] == NOT_READY)
     conditions.detect(Condition.CATCHING_UP, lambda number: partitions.behind[number] != 0)
-    conditions.detect(Condition.UNCONFIRMED_COPY, awaits_witness)
+    unconfirmed = Condition.UNCONFIRMED_COPY if core.store.is_copy else Condition.UNCONFIRMED_START
+    conditions.detect(unconfirmed, awaits_witness)
     partitions.on_change = conditions.changed
     for condition, applies in {
         Condition.DAMAGED_AND_BEHIND: lambda number: partitions.behind[number] > 0 and is_damaged(),

@@ -9,14 +9,18 @@ crash or a power loss cannot cause this, because marks cover only synced writes.
 count toward read quorums until they have caught up. It may have voted before it met the witness, so
 its status warns of lost writes until an operator clears the warning.
 
+**Restarts.** A snapshot of a whole volume looks like an ordinary restart until a witness is
+reachable, and any other owner may be the only witness. A restarted node therefore takes no part in
+a Raft group until it has had a handshake with all other owners, or for ``WITNESS_WAIT``. If it
+continues without one, Raft makes the later writes win (``features/atomic/raft/terms.py``).
+
 **Copied directories.** A directory whose inode number has changed is a copy, which may or may not
-be current. That is no reason for a warning. But the node takes no part in a Raft group until it
-has had a handshake with all other owners, because any of them may be the only witness. A snapshot
-of a whole volume keeps the inode numbers, and looks like a power loss until a witness is reachable.
+be current. That is no reason for a warning, but the node waits for the other owners without limit.
 """
 
 import msgspec
 
+from kvorum.durations import WITNESS_WAIT
 from kvorum.errors import Overloaded
 from kvorum.model.keyspace import KEY_ROLLBACK
 from kvorum.protocol.core import Core
@@ -25,7 +29,7 @@ from kvorum.protocol.health.disk_marks import DiskMarks
 from kvorum.protocol.health.older_writes import OlderWrites
 from kvorum.storage.identity import EARLIER_NONCES_MAX
 from kvorum.wire.codec import encode
-from kvorum.wire.messages import DiskMark
+from kvorum.wire.messages import Welcome
 from kvorum.wire.messages.rollbacks import RollbackClear, RollbackCleared
 
 
@@ -36,6 +40,9 @@ class RollbackState(msgspec.Struct, array_like=True):
     detected_at: int = 0
     # The nonces of the starts whose writes were lost. Further witnesses of them are ignored.
     lost_starts: list[bytes] = []
+    # Compatibility with 0.6.0: as a leader after a timed term, it would number the pages of
+    # DynamoDB streams wrongly. These members ran a later release at their last handshake.
+    upgraded: list[int] = []
 
 
 class Rollbacks:
@@ -50,27 +57,42 @@ class Rollbacks:
             msgspec.msgpack.decode(stored, type=RollbackState) if stored else RollbackState()
         )
         self._state_position = 0  # The log position at which the state was last written.
-        # If the directory is a copy: the other owners with which there has been no handshake yet.
-        self.awaited = self._other_owners() if core.store.is_copy else {}
+        self._witnesses = core.confirmation.witnesses
+        if core.store.start_count > 1 and not core.store.volatile:
+            self._witnesses.update(self._other_owners())
+        self._owners_epoch = core.ring.epoch
+        # The wall time at which the node stopped waiting for the remaining witnesses, or 0.
+        self._continued_at = 0
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the node stays out of the Raft groups in which its disk is unconfirmed."""
+        return bool(self._witnesses) and not self._continued_at
+
+    def unwitnessed_since(self, partition: int) -> int:
+        """Return the wall time that a partition's Raft terms must exceed, or 0 if there is none."""
+        core = self._core
+        if not self._continued_at or core.confirmation.of_disk(partition):
+            return 0
+        others = set(core.ring.owners(partition)) - {core.me}
+        return self._continued_at if others.issubset(self._state.upgraded) else 0
 
     @property
     def detected_at(self) -> int:
         """When a rollback was detected, in seconds since 1970, or 0 if there is no warning."""
         return self._state.detected_at
 
-    def _other_owners(self) -> dict[int, None]:
+    def _other_owners(self) -> set[int]:
         ring, me = self._core.ring, self._core.me
-        return {
-            owner: None
-            for partition in ring.partitions_of(me)
-            for owner in ring.owners(partition)
-            if owner != me
-        }
+        return {owner for number in ring.partitions_of(me) for owner in ring.owners(number)} - {me}
 
-    def check(self, member: int, mark: DiskMark | None) -> bool:
+    def check(self, member: int, welcome: Welcome) -> bool:
         """Check the mark in a member's handshake. Return whether it has revealed a new rollback."""
-        self._stop_awaiting([member])
-        core, state = self._core, self._state
+        self._stop_awaiting({member})
+        core, state, mark = self._core, self._state, welcome.witnessed
+        if welcome.timed_terms != (member in state.upgraded) and core.store.writable:
+            state.upgraded = sorted(set(state.upgraded) ^ {member})
+            self._save()
         if (
             mark is None
             or mark.data_id != core.store.identity.data_id  # The disk was replaced.
@@ -85,17 +107,21 @@ class Rollbacks:
         )
         for feature in core.features:
             feature.on_data_lost(None)
-        self._stop_awaiting(list(self.awaited))
+        self._stop_awaiting(set(self._witnesses))
         # The state is written last, so that a crash cannot keep it and lose the steps above.
         state.detected_at = max(core.env.wall // 1_000_000, 1)
         state.lost_starts = [*state.lost_starts, mark.nonce][-EARLIER_NONCES_MAX:]
         self._save()
         return True
 
-    def _stop_awaiting(self, members: list[int]) -> None:
-        if any(member in self.awaited for member in members):
-            self.awaited = {one: None for one in self.awaited if one not in members}
+    def _stop_awaiting(self, members: set[int]) -> None:
+        if not self._witnesses.isdisjoint(members):
+            self._witnesses -= members
             self._core.conditions.changed()
+
+    def _continue_without_witnesses(self) -> None:
+        self._continued_at = max(self._core.clocks.best_guess, 1)
+        self._core.conditions.changed()
 
     def _save(self) -> None:
         store = self._core.store
@@ -103,17 +129,20 @@ class Rollbacks:
         self._state_position = store.position
 
     def update(self) -> None:
-        """Announce this node's mark, and accept a copied directory that all owners have checked."""
+        """Announce this node's mark, and end the wait for witnesses if that is due."""
         core = self._core
+        is_overdue = core.env.now - core.started_at >= WITNESS_WAIT.us
+        if self.is_waiting and is_overdue and not core.store.is_copy:
+            self._continue_without_witnesses()
         if core.store.durable_position < self._state_position:
             # Both steps destroy the evidence of a rollback, which is needed again after a crash.
             return
         self.older_writes.update()
         self.marks.announce()
-        if self.awaited:
-            owners = self._other_owners()
-            self._stop_awaiting([member for member in self.awaited if member not in owners])
-        if core.store.is_copy and not self.awaited and core.store.writable:
+        if self._witnesses and self._owners_epoch != core.ring.epoch:
+            self._owners_epoch = core.ring.epoch
+            self._stop_awaiting(self._witnesses - self._other_owners())
+        if core.store.is_copy and not self._witnesses and core.store.writable:
             try:
                 core.store.accept_copy()
             except OSError as error:
@@ -124,12 +153,12 @@ class Rollbacks:
         core = self._core
         if refusal := core.store.refusal:
             raise _unwritable(refusal)
-        if self.awaited:
+        if core.store.is_copy and self.is_waiting:
             try:
                 core.store.accept_copy()
             except OSError as error:
                 raise _unwritable(error) from error
-            self._stop_awaiting(list(self.awaited))
+            self._continue_without_witnesses()
         self._state.detected_at = 0
         self._save()
         core.when_durable.then(lambda: client.send(encode(RollbackCleared(request.request))))

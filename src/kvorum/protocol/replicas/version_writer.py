@@ -15,8 +15,8 @@ prevent this:
    changes. Without a valid local actor the store takes a new stamp. It never continues an actor
    that it merely finds in a record.
 4. *A store that may have forgotten a write gets a new id.* This happens after a crash, when a
-   context or a record shows a later write by this store than the store holds, and when no other
-   member has responded since the start, because the store could then be a clone of another disk.
+   context or a record shows a later write by this store than the store holds, and when another
+   owner has not responded since the start, because the store could then be a clone or a snapshot.
 5. *A retried put creates no second version* if its id is remembered
    (``protocol/requests/deduplication.py``) or its value is found in the record. If the retry may
    arrive under a different id, its value replaces the equal values in the record.
@@ -714,7 +714,7 @@ class VersionWriter:
             self._env.report("incarnation_not_ended", reason=reason, error=str(error))
 
     def confirm(self) -> None:
-        """Record that another member has responded, and knows of no copy of this data store."""
+        """Record that all other owners have responded, and know of no copy of this data store."""
         self.confirmed = not self._renewal_reason
 
     def _renew_unconfirmed_id(self) -> None:
@@ -727,7 +727,7 @@ class VersionWriter:
                 self.renew_store_id(self._renewal_reason)
             else:
                 self.renew_store_id(
-                    "no other node has responded since this node started, so it cannot rule out "
+                    "some nodes have not responded since this node started, so it cannot rule out "
                     "that its disk is a copy of another disk",
                     lost=False,
                 )

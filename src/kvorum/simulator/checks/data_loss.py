@@ -18,7 +18,7 @@ from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.checks.key_history import FOREVER, AcknowledgedCopy, KeyHistory, Write
 from kvorum.simulator.exemptions import Exemption
-from kvorum.simulator.runtime.ledger import BUFFERED, SYNCED, Cause
+from kvorum.simulator.runtime.ledger import BUFFERED, SYNCED, Cause, Loss
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -90,13 +90,32 @@ class DataLoss:
 
     def of_log(self, partition: int, key: bytes = b"", before: int = FOREVER) -> Exemption | None:
         """Return why a Raft group may have lost commits, or its record of ``key``, if it may."""
+        if any(one.at < before for one in self.silent_rollbacks(partition)):
+            return Exemption.ROLLED_BACK_VOTER
+        return self._of_majority(partition, key, before)
+
+    def silent_rollbacks(self, partition: int) -> list[Loss]:
+        """Return the rollbacks after which a replica may have voted without its writes."""
+        losses = map(self._ledger.losses, self._replicas(partition))
+        return [loss for each in losses for loss in each if loss.is_silent]
+
+    def of_write_after_rollbacks(self, key: bytes) -> Exemption | None:
+        """Return why an atomic write may be lost although it was made after all rollbacks."""
+        partition = self._world.ring.partition_of_engine_key(key)
+        # No witness knows of the last half second, so the node may have had no doubt.
+        has_no_witness = not all(one.is_revealed for one in self.silent_rollbacks(partition))
+        return (
+            self._of_majority(partition, key, FOREVER)
+            or self.of_failover()
+            or Exemption.ROLLED_BACK_VOTER.when(has_no_witness)
+        )
+
+    def _of_majority(self, partition: int, key: bytes, before: int) -> Exemption | None:
         world = self._world
         # The region of each damaged replica. A machine has only one replica at a time.
         damaged: dict[int, str] = {}
         for machine in self._replicas(partition):
             damage = [one for one in self._ledger.losses(machine, key) if one.at < before]
-            if any(one.is_silent for one in damage):
-                return Exemption.ROLLED_BACK_VOTER
             if damage and not machine.is_declared_lost:
                 is_spread = bool(world.plan.servers) and not world.plan.placed_by_node
                 place = world.server_of(machine.name) if is_spread else machine.member

@@ -3,6 +3,7 @@
 - ``false rollback``: a node reports a rollback although its disk has lost no synced write. Crashes,
   power losses and new disks must never cause a report.
 - ``unnoticed rollback``: a node reports none, although a peer had stored proof of a later state.
+- ``undone write``: an atomic write from after a rollback has been replaced by an earlier one.
 """
 
 from typing import TYPE_CHECKING, NamedTuple
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from kvorum.protocol.health.disk_marks import mark_key
+from kvorum.simulator.checks.linearizable import NEVER, READ, HistoryOperation
 from kvorum.storage.identity import Identity
 from kvorum.wire.messages import DiskMark
 
@@ -44,6 +46,22 @@ class RollbackChecker:
                 if mark.data_id == identity.data_id and is_later:
                     now = self._world.schedule.now
                     self._witnessed.append(_Witnessed(machine, process.machine, now))
+
+    def check_later_writes(self, name: str, key: bytes, history: list[HistoryOperation]) -> None:
+        """Check the final read of an atomic key whose history a rollback may have forked."""
+        world, final = self._world, history[-1]
+        rollbacks = world.data_loss.silent_rollbacks(world.ring.partition_of_engine_key(key))
+        writes = [one for one in history if one.kind != READ and not one.refused]
+        last_began = max((one.began for one in writes if one.ended != NEVER), default=-1)
+        if final.ended == NEVER or last_began <= max((one.at for one in rollbacks), default=NEVER):
+            return
+        world.count("atomic keys written after an unnoticed rollback")
+        if not any(one.ended >= last_began and final.may_have_seen(one) for one in writes):
+            world.fail_unless(
+                world.data_loss.of_write_after_rollbacks(key),
+                name,
+                f"undone write: {name} ends as {final.seen}, although a later write succeeded",
+            )
 
     def check_final_state(self) -> None:
         """Check the reports after all faults are healed. No workload clears a report."""

@@ -10,6 +10,8 @@ from collections.abc import Hashable
 from enum import Flag, auto
 from typing import Final, NamedTuple
 
+from kvorum.durations import WITNESS_WAIT
+
 
 class Cause(Flag):
     """How a machine has lost data."""
@@ -51,6 +53,7 @@ class Loss(NamedTuple):
     earlier_losses: int = 0
     # Whether the disk was rolled back in a way that the node may not notice before it votes.
     is_silent: bool = False
+    is_revealed: bool = False  # Whether a witness has told the node of the rollback.
 
     def covers(self, key: bytes, written_at: int) -> bool:
         return self.key in (b"", key) and self.kept_until < written_at <= self.at
@@ -64,6 +67,16 @@ class Ledger:
 
     def record(self, machine: Hashable, loss: Loss) -> None:
         self._losses[machine].append(loss)
+
+    def on_rollback_revealed(self, machine: Hashable, now: int) -> None:
+        """Note that a node knows of its rollback. If that is in time, it must not have voted."""
+        losses = self._losses[machine]
+        for index, loss in reversed(list(enumerate(losses))):
+            if loss.cause is Cause.ROLLBACK and not loss.is_revealed:
+                is_late = loss.is_silent and now - loss.at >= WITNESS_WAIT.us
+                losses[index] = loss._replace(is_revealed=True, is_silent=is_late)
+            if loss.cause in STORE:
+                return
 
     def count(self, machine: Hashable) -> int:
         return len(self._losses[machine])

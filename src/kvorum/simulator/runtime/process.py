@@ -118,6 +118,8 @@ class SimulatedEnvironment(Environment):
             Exemption.UNCORRECTABLE_CLOCKS.when(machine.was_clock_set_back)
         ):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
+        if event == "disk_rolled_back":
+            machine.world.ledger.on_rollback_revealed(machine, machine.world.schedule.now)
         if event == "layout_converted":
             machine.check_rollback()
         if event == "topology_in_force":

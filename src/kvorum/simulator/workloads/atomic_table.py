@@ -417,3 +417,4 @@ class AtomicWorkload:
             self._feed.check_final_state(reader, written, sorted(self._keys.items()))
         for name, key in sorted(self._keys.items()):
             self._check_history(name, world.data_loss.of_atomic_key(key))
+            world.rollbacks.check_later_writes(f"{TABLE}/{name}", key, self._histories[name])

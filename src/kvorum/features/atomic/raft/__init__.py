@@ -11,7 +11,7 @@ From the paper to the code
 =================================  ================================================================
 Paper                              Code
 =================================  ================================================================
-Roles and terms (5.1)              ``log.py``: ``Role``, ``RaftLog.enter_term``, ``next_term``
+Roles and terms (5.1)              ``log.py``: ``Role``, ``RaftLog.enter_term``; ``terms.py``
 State on all servers (figure 2)    ``log.py``: ``RaftLog``; ``entry.py`` encodes an entry
 State on leaders (figure 2)        ``leader.py``: ``RaftLeader``, ``FollowerProgress``
 Starting an election (5.2)         ``elections.py``: ``Elections.campaign``
@@ -137,4 +137,10 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
     entries of all groups in one batch, at most 25 ms later, or as soon as a commit is late
     (``leader.py``).
     Traces: ``third_owner_gets_batches``, ``chosen_follower_stalls``.
+
+18. **A restarted node waits for the other owners, and then continues in timed terms.** Its disk may
+    be a snapshot, which only an absent owner could reveal. Terms and record indexes then follow the
+    wall time, so that later writes win (``terms.py``). An owner that has applied entries which the
+    majority has forgotten discards its log.
+    Trace: ``witness_of_a_rollback_returns_late``.
 """

@@ -5,12 +5,12 @@ Gets, anti-entropy and backups see only these records, so they never see an unco
 
 from collections.abc import Callable
 
-from kvorum.features.atomic.mutations import index_of
+from kvorum.features.atomic.mutations import index_of, log_index_of
 from kvorum.features.atomic.raft.entry import EXPIRED, changes_of
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_NOTE_SKIPPED
-from kvorum.model.records.stored_record import record_offset
+from kvorum.model.records.stored_record import record_of, record_offset
 from kvorum.protocol.core import Core
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 
@@ -108,4 +108,4 @@ class StateMachine:
                 if changed_key == key:
                     return self._write(key, stored)
         current = self._records.get(key)
-        return bool(current and index_of(current, record_offset(current)) >= log.compacted_index)
+        return bool(current and log_index_of(record_of(current)) >= log.compacted_index)

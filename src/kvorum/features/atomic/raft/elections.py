@@ -25,7 +25,8 @@ from kvorum.durations import (
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.hung_disks import HungDisks
 from kvorum.features.atomic.raft.leader import RaftLeader
-from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role, leader_of_term
+from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role
+from kvorum.features.atomic.raft.terms import leader_of_term
 from kvorum.protocol.actions import CAMPAIGN, FIRST_VOTE
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import Condition
@@ -69,8 +70,16 @@ class Elections:
     """This node's part in the elections of all Raft groups."""
 
     __slots__ = (
-        "_core", "_election_timeout_us", "_elections", "_env", "_groups", "_on_leader",
-        "_on_leader_known_to", "_random", "hung_disks",
+        "_core",
+        "_election_timeout_us",
+        "_elections",
+        "_env",
+        "_groups",
+        "_held_requests",
+        "_on_leader",
+        "_on_leader_known_to",
+        "_random",
+        "hung_disks",
     )  # fmt: skip
 
     def __init__(
@@ -93,6 +102,8 @@ class Elections:
         self._random = core.env.random_of("atomic")
         self.hung_disks = HungDisks(core)
         self._elections: dict[int, _Election] = {}
+        # By partition, the latest request for a vote while this node was waiting for witnesses.
+        self._held_requests: dict[int, tuple[int, RequestVote]] = {}
         # The least election timeout that the speed of this node's disk allows.
         self._election_timeout_us = ELECTION_TIMEOUT.us
 
@@ -120,6 +131,7 @@ class Elections:
             or self._core.conditions.find(CAMPAIGN, partition, excused)
         ):
             return
+        self._groups.outrank_forgotten_terms(log)
         self._groups.step_down(log)
         self._postpone_election(partition)
         election.timeout_us = election.backoff.next_pause_us()
@@ -268,6 +280,12 @@ class Elections:
                     # the follower would wait for a commit index until the next request.
                     self.campaign(log)
 
+    def resume_held_requests(self) -> None:
+        """Respond to the candidates that have waited, because they may not ask again for long."""
+        held, self._held_requests = self._held_requests, {}
+        for member, request in held.values():
+            self.on_message(member, request)
+
     def _on_request_vote(self, member: int, request: RequestVote) -> None:
         """Handle a RequestVote request (figure 2)."""
         groups = self._groups
@@ -278,11 +296,15 @@ class Elections:
             or not groups.primary_region.owns(partition)
         ):
             return
+        if groups.conditions.has(Condition.UNCONFIRMED_START, partition):
+            self._held_requests[partition] = member, request
+            return
         log = groups.open_to_vote(partition)
         if log is None or (
             not request.last_index and groups.conditions.find(FIRST_VOTE, partition)
         ):
             return
+        groups.outrank_forgotten_terms(log)
         leader_id = self._active_leader(log)
         if leader_id not in (NO_LEADER_ID, member, request.transferred_by):
             vote = RequestVoteResponse(
@@ -319,6 +341,10 @@ class Elections:
             return
         if vote.current_term > log.term:
             groups.enter_term(log, vote.current_term)
+            if leader_of_term(log.term) == NO_LEADER_ID:
+                # The voter has begun timed terms, so there is no other candidate to wait for.
+                self._election_of(log.partition).reset()
+                self.campaign(log)
         elif log.leadership is not None and vote.leader:
             self._on_leader_known_to(log, member)
         elif log.leadership is not None:

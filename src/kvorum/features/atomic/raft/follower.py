@@ -16,7 +16,8 @@ from kvorum.features.atomic.raft.append_entries import (
 from kvorum.features.atomic.raft.cross_checks import Comparison
 from kvorum.features.atomic.raft.elections import Elections
 from kvorum.features.atomic.raft.groups import RaftGroups
-from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, Role, leader_of_term
+from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, Role
+from kvorum.features.atomic.raft.terms import leader_of_term
 from kvorum.model.records.record import RecordInvalid
 from kvorum.protocol.core import Core
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
@@ -46,6 +47,8 @@ class RaftFollower:
         log = groups.open_to_follow(partition)
         if log is None:
             return LATER, b""
+        if log.leader_id == NO_LEADER_ID:
+            groups.outrank_forgotten_terms(log)
         if term < log.term:
             return _rejection(STALE_TERM, log, 0)
         groups.enter_term(log, term)
@@ -57,8 +60,15 @@ class RaftFollower:
             log.leader_id = leader_of_term(term)
             self._elections.on_leader_found(log)
         log.leader_contact_at = self._env.now
-        if flags & HAS_CHECKS and entries:
-            comparison = self._compare(log, entries.pop(0), prev_index, prev_term, commit_index)
+        checks = entries.pop(0) if flags & HAS_CHECKS and entries else None
+        if term != log.last_term and log.has_diverged(prev_index, prev_term, entries):
+            # The records stay, and lose only against the leader's later writes of the same keys.
+            self._env.report("log_diverged", partition=partition)
+            log.restart_after(0, 0, 0)
+            self._core.catch_up.on_record_lost(partition)
+            return _rejection(LOG_MISMATCH, log, 0)
+        if checks is not None:
+            comparison = self._compare(log, checks, prev_index, prev_term, commit_index)
             if comparison is not Comparison.EQUAL:
                 is_different = comparison is Comparison.DIFFERENT
                 return _rejection(READS_DIFFER if is_different else READS_UNCHECKED, log, 0)

@@ -35,7 +35,6 @@ from kvorum.features.atomic.raft.log import (
     NO_LEADER_ID,
     RaftLog,
     is_stored_as_voting,
-    leader_of_term,
     prefetch_log,
     raft_state_key,
     stored_history,
@@ -44,6 +43,7 @@ from kvorum.features.atomic.raft.log import (
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft.replaced_records import ReplacedRecords
 from kvorum.features.atomic.raft.retention import Retention
+from kvorum.features.atomic.raft.terms import is_timed, leader_of_term, next_term
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.wrong_leaf import WrongLeaf
@@ -408,6 +408,17 @@ class RaftGroups:
         if term > log.term:
             log.enter_term(term)
             self.step_down(log)
+
+    def outrank_forgotten_terms(self, log: RaftLog) -> None:
+        """Enter a timed term before this node takes part without all witnesses (``terms.py``)."""
+        if wall := self._core.rollbacks.unwitnessed_since(log.partition):
+            self.enter_term(log, next_term(min(wall, START_INDEX_MAX), NO_LEADER_ID))
+
+    def next_term_of(self, log: RaftLog) -> int:
+        """Return the term for this node's next election."""
+        if is_timed(log.term):
+            return next_term(max(log.term, log.next_record_index, self.start_index), self.me)
+        return next_term(log.term, self.me)
 
     def step_down(self, log: RaftLog) -> None:
         """Become a follower, if this node is the leader or a candidate."""

@@ -56,15 +56,10 @@ from kvorum.features.atomic.raft.entry import (
     records_of,
     term_and_time,
 )
-from kvorum.features.atomic.raft.log import (
-    NEVER,
-    RaftLog,
-    Role,
-    leader_of_term,
-    next_term,
-)
+from kvorum.features.atomic.raft.log import NEVER, RaftLog, Role
 from kvorum.features.atomic.raft.open_checks import NO_ENTRY, Check, OpenChecks
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
+from kvorum.features.atomic.raft.terms import leader_of_term
 from kvorum.model.binary import count_bits
 from kvorum.model.latency_estimator import HEDGE_MIN_US
 from kvorum.model.records.record import NO_PUT_ID
@@ -392,7 +387,7 @@ class RaftLeader:
         self._deferrable: list[FollowerProgress] = self._order_for_deferring()
         # While entries are deferred, the time at which their commit is late. Otherwise ``NEVER``.
         self._late_at: int = NEVER
-        self.term = next_term(log.term, groups.me)
+        self.term = groups.next_term_of(log)
         # The members that have granted their vote, and whether each of them is a voting replica.
         self._votes: dict[int, bool] = {}
         # The voters whose disks have lost nothing, and the voters that have not synced the term.

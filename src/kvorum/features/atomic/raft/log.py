@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import (
+    HEAD_BYTES,
     Records,
     changes_among,
     checked_records,
@@ -56,6 +57,7 @@ from kvorum.features.atomic.raft.history import (
     end_of_spared,
 )
 from kvorum.features.atomic.raft.log_prefetch import PREFETCHED_ENTRIES, prefetch_entries
+from kvorum.features.atomic.raft.terms import is_timed, leader_of_term
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import NO_PUT_ID
@@ -103,19 +105,6 @@ class _CompactionPoint:
         self.term = term
         # The total size of the log entries between the previous compaction point and this one.
         self.size_bytes = size_bytes
-
-
-def leader_of_term(term: int) -> int:
-    """Return the id of the only member that can be the candidate or leader in a term."""
-    return term & 0xFFFF
-
-
-def next_term(term: int, candidate: int) -> int:
-    """Return the term in which ``candidate`` starts an election after ``term``.
-
-    A term has a counter in its high bits, and the candidate's member id in its low 16 bits.
-    """
-    return ((term >> 16) + 1) << 16 | candidate
 
 
 def raft_state_key(partition: int) -> bytes:
@@ -250,8 +239,8 @@ class RaftLog:
         self.is_voting = False
         self.last_index = self.last_term = 0
         # A record's index (its version number) normally equals the index of the log entry that
-        # wrote it, but can be higher after a restore from a backup. This is the highest such record
-        # index, or 0 if there was none.
+        # wrote it, but can be higher after a restore or in a timed term. This is the highest such
+        # record index, or 0 if there was none.
         self.max_record_index = 0
         # The entries after ``applied_index``, each with the records that it writes.
         self.unapplied: list[tuple[bytes, Records]] = []
@@ -429,7 +418,8 @@ class RaftLog:
     @property
     def next_record_index(self) -> int:
         """The lowest record index (version number) that the next entry may give to a record."""
-        return max(self.last_index, self.max_record_index) + 1
+        index = max(self.last_index, self.max_record_index)
+        return (max(index, self.term) if is_timed(self.term) else index) + 1
 
     def is_more_up_to_date(self, last_term: int, last_index: int) -> bool:
         """Return whether this log is more up to date than one with the given last entry.
@@ -529,6 +519,18 @@ class RaftLog:
                 self.truncate(index)
             self.append(entry, records)
         return True
+
+    def has_diverged(self, prev_index: int, prev_term: int, entries: list[bytes]) -> bool:
+        """Return whether a leader's log replaces entries that this replica has already applied.
+
+        That happens only if a voter was rolled back, so that a timed term follows (``terms.py``).
+        """
+        if prev_index > self.applied_index:
+            return False
+        term, overlap = prev_term, min(len(entries), self.applied_index - prev_index)
+        if overlap and len(entries[overlap - 1]) >= HEAD_BYTES:
+            term = term_and_time(entries[overlap - 1])[0]
+        return term > self.last_term and is_timed(term) and not self.is_new
 
     def starts_after(self, index: int, term: int) -> bool:
         """Return whether this log began after the entry with the given index and term.
