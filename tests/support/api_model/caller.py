@@ -171,7 +171,9 @@ class Caller:
             if self.table.has_quorum and not result.fallbacks_acked:
                 call.visible_at = call.ended
         if not self.is_atomic and isinstance(result, kvorum.Stored) and result.acks:
-            quorums.check_write(self.table.plan, call, result, options or {})
+            quorums.check_write(
+                self.table.plan, call, result, options or {}, self.program.has_fallbacks
+            )
         elif not self.is_atomic and hasattr(result, "fallback_read"):
             quorums.check_read(self.table.plan, call, result, options or {})
 

@@ -34,13 +34,14 @@ def check_read(plan, call, found, options):
         raise Mismatch(f"wrong quorum: a read with {options} has read only {found.replicas}")
 
 
-def check_write(plan, call, stored, options):
+def check_write(plan, call, stored, options, has_fallbacks):
     """Check the acknowledgments of a write in the same way."""
     w = options.get("w", plan.w)
     is_strict = not options.get("sloppy", plan.sloppy)
     if is_strict and stored.fallbacks_acked and stored.primaries_acked < w:
         raise Mismatch(f"wrong quorum: a strict write has counted a fallback node: {stored.acks}")
-    if call.is_healthy and stored.partial_read:
+    # Like a get, a sloppy write reads a fallback node as soon as an owner is late.
+    if call.is_healthy and stored.partial_read and (is_strict or not has_fallbacks):
         raise Mismatch(f"wrong quorum: a write with {options} has not read the available owners")
     durability = options.get("durability", plan.durability.name.lower())
     on_disk = {"none": 0, "one": 1, "quorum": w // 2 + 1, "all": w}[durability]

@@ -63,6 +63,7 @@ class Program(ABC):
     def __init__(self, plan, faults, folder):
         self.plan, self.faults, self.folder = plan, faults, folder
         self.n = plan.n
+        self.has_fallbacks = plan.members > plan.n or any(f.kind == "join" for f in plan.faults)
         self.is_tour = any(work.kind.endswith(ALL_CASES) for work in plan.work)
         # The lowest quorum that the cluster refuses.
         self.above_n = plan.n + 1
