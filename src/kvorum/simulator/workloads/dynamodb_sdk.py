@@ -77,6 +77,7 @@ class Sdk(CoroutineClient):
         """Return the name of the error, which is empty on success, and the response."""
         target = self._random.choice(self.members or list(self._world.machines))
         request = ControlRequest(query, DynamoAnswer, target=target)
+        request.is_write = False  # An SDK does not probe an idle connection before it writes.
         request.repeatable = False
         request.timeout = self._attempt_timeout
         began = self.now()
