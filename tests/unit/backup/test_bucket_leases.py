@@ -83,10 +83,20 @@ def test_lease_is_taken_over_only_after_its_expiry_and_then_stays_lost(bucket, h
 
 
 def test_holder_renews_an_old_lease_once_before_it_relies_on_it(bucket, holder):
-    bucket.now += EXPIRY_SECONDS - 1
-    holder.require_held()
-    holder.require_held()
-    assert (bucket.writes, len(bucket.files)) == (2, 1)
+    for writes in (2, 3):
+        bucket.now += EXPIRY_SECONDS - 1
+        holder.require_held()
+        holder.require_held()
+        assert (bucket.writes, len(bucket.files)) == (writes, 1)
+
+
+def test_deletion_from_a_full_bucket_needs_every_lease_that_was_not_closed(bucket, holder):
+    with closing(holder.for_service()):
+        BucketLocks(bucket).for_service().close()
+        bucket.is_full = True
+        with pytest.raises(InUse):
+            holder.require_held_for_deletion()
+    holder.require_held_for_deletion()
 
 
 def test_validity_counts_from_the_request_of_a_slow_renewal(bucket, holder):

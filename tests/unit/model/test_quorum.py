@@ -1,5 +1,7 @@
 """Quorum arithmetic for the r, w and durability settings."""
 
+from itertools import product
+
 import pytest
 
 from kvorum.model.quorum import (
@@ -9,7 +11,9 @@ from kvorum.model.quorum import (
     Durability,
     Resolution,
     disk_acks_needed,
+    machine_verdict,
     moving_verdict,
+    put_verdict,
     shortage_error,
 )
 from tests.support.mentions import assert_mentions
@@ -73,3 +77,19 @@ def test_put_during_a_move_waits_for_a_disk_among_both_the_old_and_the_new_owner
 
     assert [verdict(on_disk) for on_disk in (0, 0b0001, 0b1000)] == [NOT_YET] * 3
     assert [verdict(on_disk) for on_disk in (0b1001, 0b0010)] == [ENOUGH] * 2
+
+
+def test_strict_moves_and_separate_machines_count_like_an_ordinary_put() -> None:
+    fallback = 0b1000  # It has the write on disk, which a strict put must not count.
+    for acked, on_disk, pending, diskless, disks in product(*[range(8)] * 4, range(3)):
+        expected = put_verdict(acked, on_disk, pending, diskless, 2, disks)
+        assert machine_verdict((), acked, on_disk, pending, diskless, 2, disks) == expected
+        masks = acked | fallback, on_disk | fallback, pending, diskless, 0b111 & ~acked
+        assert moving_verdict((0b111,), *masks, False, 2, disks) == expected
+
+
+def test_absent_owner_counts_during_a_move_only_once_a_fallback_has_the_write() -> None:
+    def verdict(acked: int, pending: int) -> int:
+        return moving_verdict((0b111,), acked, 0, pending, 0, 0b110, True, 2, 0)
+
+    assert [verdict(1, 0), verdict(1, 0b1000), verdict(0b1001, 0)] == [NEVER, NOT_YET, ENOUGH]

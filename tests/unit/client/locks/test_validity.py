@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -198,3 +199,24 @@ def test_client_forgets_observed_leases_only_to_make_room_for_another(monkeypatc
     seen = ObservedVersions()
     ages = [seen.unchanged_for_us(LOCKS, key, "version", now) for now, key in enumerate("ababca")]
     assert ages == [0, 0, 2, 2, 0, 0]
+
+
+def test_lock_is_owned_only_by_its_acquiring_thread_and_only_while_it_is_valid(cluster, client):
+    lock = client.lock("job", ttl_seconds=2)
+    with pytest.raises(kvorum.LockLost):
+        lock.check()
+    lock.acquire()
+    lock.check()
+    with ThreadPoolExecutor(1) as other:
+        assert (lock.owned(), other.submit(lock.owned).result()) == (True, False)
+    cluster.sleep(2)
+    assert not lock.owned()
+
+
+def test_lease_is_lost_at_once_if_its_renewal_finds_the_table_dropped(cluster, client, renewals):
+    lease = acquired(client)
+    client.drop_table(LOCKS)
+    cluster.sleep(0.7)
+    assert lease.remaining_us
+    assert renewals[0]() is None
+    assert not lease.remaining_us

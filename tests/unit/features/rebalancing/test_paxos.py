@@ -23,7 +23,7 @@ from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.timers import Timers
 from kvorum.storage.damage_report import DamageReport, Votes
-from kvorum.wire.messages.paxos import Accept, Ballot, PaxosMessage, Prepare, Promise
+from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise
 from tests.support.members import some_topology, with_entry
 
 
@@ -520,3 +520,72 @@ def test_restarted_voter_responds_to_a_waiting_proposer_once_it_has_heard_the_ot
     world.members[2].paxos.vote_if_possible()
     world.members[2].store.sync()
     assert pending_indexes(world, Promise, sender=2)
+
+
+def in_accept_phase(members: int) -> PaxosCluster:
+    """Return a cluster of voters in which only member 1 has accepted its own proposal so far."""
+    world = bootstrapped_cluster(members)
+    world.members[1].propose()
+    deliver(world, Prepare)
+    deliver(world, Promise)
+    return world
+
+
+def test_topology_is_chosen_only_once_a_majority_has_accepted_it() -> None:
+    world = in_accept_phase(3)
+    deliver(world, Accept)
+    assert 3 not in world.chosen
+    deliver(world, Accepted, sender=2)
+    assert 3 in world.chosen
+
+
+def test_acceptances_of_an_abandoned_ballot_do_not_count_for_the_next() -> None:
+    world = in_accept_phase(3)
+    deliver(world, Accept)
+    world.pass_time(BALLOT_TIMEOUT.us)
+    world.members[1].propose()
+    deliver(world, Accepted)
+    assert 3 not in world.chosen
+
+
+def test_voter_that_has_lost_its_promise_with_its_disk_accepts_nothing() -> None:
+    world = in_accept_phase(3)
+    world.replace_disk(2)
+    world.gossip_all()
+    deliver(world, Accept)
+    assert [sender for sender, _, one in world.messages if isinstance(one, Accepted)] == [3]
+
+
+@pytest.mark.parametrize(("disks", "needed"), [("12", 2), ("123", 2), ("1234", 3), ("12 ", 3)])
+def test_quorum_is_a_majority_or_all_voters_while_a_disk_is_unknown(
+    disks: str, needed: int
+) -> None:
+    topology = some_topology(len(disks), n=1, partitions=1)
+    members = tuple(
+        msgspec.structs.replace(member, disk=disk.strip())
+        for member, disk in zip(topology.members, disks, strict=True)
+    )
+    voters = tuple(member.id for member in members)
+    proposer = PaxosCluster(
+        msgspec.structs.replace(topology, members=members, voters=voters)
+    ).members[1]
+    assert proposer.paxos.is_quorum(dict.fromkeys(voters[:needed]))
+    assert not proposer.paxos.is_quorum(dict.fromkeys(voters[: needed - 1]))
+
+
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+def test_proposer_completes_the_accepted_topology_with_the_highest_ballot(order) -> None:
+    world = bootstrapped_cluster(3)
+    for proposer in (1, 2):  # Each has the promise of member 3, but accepts its topology alone.
+        world.members[proposer].propose(voters=(proposer,))
+        world.messages = [envelope for envelope in world.messages if envelope[1] == 3]
+        deliver(world, Prepare)
+        deliver(world, Promise)
+        world.messages.clear()
+    world.members[3].propose()
+    while world.messages:
+        world.deliver()
+    for voter in order:
+        world.members[voter].store.sync()
+    world.settle()
+    assert decode_topology(world.chosen[3]).voters == (2,)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.model.tables import DEFAULT_TABLE, TableSettings
 from kvorum.storage.store import Store
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop, TablesUpdate, TablesUpdated
 from tests.support.fakes.recording import OneNode
@@ -79,3 +79,35 @@ def test_voter_that_cannot_write_responds_only_to_queries(query, monkeypatch):
     voter = OneNode().connect()
     monkeypatch.setattr(Store, "writable", False)
     assert (voter.node.on_control(2, TablesUpdate(7, [], **query)) is not None) == bool(query)
+
+
+def test_new_table_is_confirmed_only_once_most_voters_are_known_to_have_it():
+    node = OneNode(2, count=5).connect()
+    table = TableSettings("carts", b"carts-id", 1, 1)
+    for member, is_confirmed in ((3, False), (3, False), (4, True)):
+        node.node.on_control(member, TablesUpdate(0, [table]))
+        assert node.node.tables.voters.is_confirmed(table.id) == is_confirmed
+
+
+def test_drop_waits_briefly_for_voters_that_are_reconnecting():
+    cluster = Cluster()
+    cluster.create("carts")
+    cluster.stop(1)
+    cluster[1].question(TableDrop(2, "carts"))
+    cluster.advance(1_000)
+    assert cluster[1].node.registry.by_name("carts") is not None
+    cluster.join(1, 2)
+    cluster.join(2, 1)
+    cluster.live(2)
+    assert cluster[1].client.message(TableAnswer).tables[0].dropped
+
+
+def test_restarted_node_drops_a_table_only_after_it_has_synced_the_tables():
+    node = OneNode(adopts=False).connect()
+    node.node.on_control(2, TablesUpdate(0, [TableSettings("carts", b"carts-id", 1, 1)]))
+    node.question(TableDrop(2, "carts"))
+    assert node.node.registry.by_name("carts") is not None
+    for member in node.others:
+        node.node.confirmation.on_synced_with(member)
+    node.advance(1)
+    assert node.node.registry.by_name("carts") is None

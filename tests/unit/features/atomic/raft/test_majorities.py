@@ -12,7 +12,9 @@ from kvorum.features.atomic.raft.leader import PendingRequest
 from kvorum.features.atomic.raft.log import Role
 from kvorum.features.rebalancing.primary_region_change import start_promotion
 from kvorum.model.cluster.topology import HomeChange
+from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.replicas.reap_generations import make_generation as term_of
+from kvorum.storage.flush import sync_now
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from tests.support.fakes.recording import OneNode
 from tests.support.members import next_epoch, some_topology
@@ -255,3 +257,34 @@ def test_read_needs_a_majority_in_both_regions_while_the_primary_region_changes(
         assert read.outcome == "waiting"
         leader.accepts(member)
     assert read.outcome == "served"
+
+
+def test_voter_ignores_a_candidate_with_which_it_has_had_no_handshake():
+    voter = Owner()
+    del voter.node.confirmation.met[2]
+    voter.receive_request()
+    voter.sync()
+    assert not voter.sent(RequestVoteResponse)
+
+
+def test_voter_with_an_active_leader_names_it_to_another_candidate():
+    voter = Owner().with_entries()
+    voter.receive_request(3)
+    assert [(vote.granted, vote.leader) for vote in voter.sent(RequestVoteResponse)] == [(False, 2)]
+
+
+def test_deposed_leader_commits_nothing_on_a_late_acknowledgment():
+    leader = Owner().elect()
+    leader.sync()
+    leader.receive_vote(3, granted=False, current_term=term_of(9, 3))
+    leader.replicate_to(2)
+    assert not leader.has_committed
+
+
+def test_sync_of_the_leader_does_not_cover_an_entry_that_was_appended_meanwhile():
+    leader = Owner().elect()
+    assert sync_now(leader.end_turn().store.buffer)
+    leader.log.leadership.append(NO_PUT_ID, [])
+    leader.node.on_durable()
+    leader.replicate_to(2)
+    assert leader.log.applied_index == leader.log.last_index - 1
