@@ -287,3 +287,14 @@ def test_action_waits_for_a_sync_only_if_a_write_is_not_on_disk() -> None:
     assert done == ["before"]
     harness.sync()
     assert done == ["before", "after"]
+
+
+def test_waiting_action_ends_the_postponement_of_a_sync() -> None:
+    harness = OneNode()
+    harness.sync()
+    buffer = harness.store.buffer
+    harness.hold()
+    buffer.postpone_sync(buffer.durable_position)
+    assert buffer.is_sync_postponed
+    harness.node.when_durable.then(lambda: None)
+    assert not buffer.is_sync_postponed

@@ -17,6 +17,7 @@ from kvorum.model.users import (
     AclRegister,
     key_of,
     parse_key_name,
+    proof_of,
 )
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.request_handlers import ANY_USER, NO_RIGHT, RequiredRight
@@ -326,3 +327,10 @@ def test_authorization_passes_truncated_frame_on_to_the_node() -> None:
     harness, access = secure_node()
     truncated = GET[LENGTH_BYTES : LENGTH_BYTES + 4]
     assert access.allowed(harness.client, Caller("nobody", 1), [truncated]) == [truncated]
+
+
+@pytest.mark.parametrize("certificate", [b"", b"this node"])
+def test_proof_of_a_key_counts_only_if_it_is_bound_to_a_certificate(certificate: bytes) -> None:
+    _, access = secure_node()
+    proof = proof_of(key_of(SECRET, "reader", 1), certificate)
+    assert bool(access.log_in("reader.1", "", "", proof, certificate)) == bool(certificate)

@@ -274,3 +274,33 @@ def test_name_that_only_resembles_a_table_of_a_consumer_is_denied_and_counted():
     node = Teams()
     assert is_denied(node.shop.ask(TableCreate(1, "@consumer/products")))
     assert node.one.env.counters.not_allowed == 1
+
+
+def test_right_to_a_source_does_not_replace_the_right_to_the_shared_table():
+    node = Teams()
+    node.change_user("guest", {"products": AccessLevel.READ})
+    guest = node.native("guest")
+    assert is_denied(guest.get(node.shared, node.own))
+    assert is_denied(guest.set(node.shared, node.own, b"new"))
+    assert [report["user"] for report in node.reports("not_allowed")] == ["guest"] * 2
+
+
+def test_listing_omits_a_record_whose_source_the_node_does_not_know():
+    node = Teams()
+    node.owner.set(node.shared, state_key(b"no table").encode(), b"value")
+    keys = node.shop.ask(KeysQuery(1, node.shared, b"", b"", 9)).keys
+    assert [key for key, _ in keys] == [node.own]
+
+
+def test_receipts_of_a_consumer_need_the_right_to_the_followed_table():
+    node = Teams()
+    for name, table_id in node.ids.items():
+        node.owner.ask(ConsumerOpen(1, table_id, "copy", True))
+        receipts = node.one.node.registry.by_name(ConsumerId(table_id, "copy", 0).receipts_table)
+        assert is_denied(node.shop.get(receipts.id, b"key")) == (name == "salaries")
+
+
+def test_highest_of_overlapping_rights_applies():
+    node = Teams()
+    node.change_user("shop", {"prod*": AccessLevel.WRITE}, "set")
+    assert not is_denied(node.shop.set(node.ids["products"], b"key", b"value"))

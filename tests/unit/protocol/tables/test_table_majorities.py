@@ -4,7 +4,14 @@ import pytest
 
 from kvorum.model.tables import DEFAULT_TABLE, TableSettings
 from kvorum.storage.store import Store
-from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop, TablesUpdate, TablesUpdated
+from kvorum.wire.messages import (
+    TableAnswer,
+    TableCreate,
+    TableDrop,
+    TableQuery,
+    TablesUpdate,
+    TablesUpdated,
+)
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 
@@ -111,3 +118,12 @@ def test_restarted_node_drops_a_table_only_after_it_has_synced_the_tables():
         node.node.confirmation.on_synced_with(member)
     node.advance(1)
     assert node.node.registry.by_name("carts") is None
+
+
+def test_lookup_of_an_unknown_table_waits_for_a_majority_of_the_voters():
+    node = OneNode(count=5).connect()
+    node.question(TableQuery(1, "carts"))
+    for member in (2, 3):
+        assert not node.client.payloads
+        node.confirm_tables(member)
+    assert node.client.payloads
