@@ -175,6 +175,7 @@ class InboundSession(ConnectionSession):
         "_backlog",
         "_batches",
         "_gate",
+        "_has_read_welcome",
         "_hello",
         "_role",
         "_sessions",
@@ -188,6 +189,7 @@ class InboundSession(ConnectionSession):
         super().__init__(sessions.node, connection)
         self._sessions = sessions
         self._role = _UNIDENTIFIED
+        self._has_read_welcome = False  # Whether a member has sent a control message.
         self._hello: Hello | None = None
         self._batches: BatchServer | None = None
         # The gate exists only while frames are waiting for their records to be prefetched.
@@ -376,6 +378,10 @@ class InboundSession(ConnectionSession):
         hello = self._hello
         assert hello is not None
         assert hello.start is not None
+        if payloads and not self._has_read_welcome:
+            # An earlier repetition could overtake the ``Welcome``, and lose its response too.
+            self._has_read_welcome = True
+            self.node.queries.on_member_reconnected(hello.member)
         self.node.handshakes.on_control(hello.member, hello.start)
         pacing = self._sessions.pacing
         for index, payload in enumerate(payloads):
