@@ -1,11 +1,14 @@
 """A rolled-back disk is detected through its peers, and nothing else is taken for one."""
 
+import json
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from kvorum import connect
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import NoNodeReachable, QuorumNotMet
 from kvorum.model.quorum import Durability
 from kvorum.model.records.causal_context import context_clock
@@ -13,9 +16,11 @@ from kvorum.protocol.health import disk_marks
 from kvorum.protocol.members import handshake
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
+from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from kvorum.storage import identity
 from kvorum.testing import Cluster
 from kvorum.wire.messages import DiskMark, StatusAnswer
+from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from tests.support.command_line import connect_commands_to, kvorum
 
 SEATS = [f"seat{number}" for number in range(8)]
@@ -23,7 +28,9 @@ SEATS = [f"seat{number}" for number in range(8)]
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    with Cluster() as cluster:
+    cluster = Cluster()
+    cluster._world.plan.dynamodb = True
+    with cluster:
         connect_commands_to(cluster, monkeypatch)
         cluster.client().create_table("seats", resolution="atomic")
         # The other seats are in partitions whose Raft logs begin only after the snapshot.
@@ -159,6 +166,38 @@ def test_indexes_jump_only_without_an_owner_that_knows_timed_terms(
     assert (context_clock(seats.get(SEATS[0]).context) > before + SECOND) == (
         absent == "this release"
     )
+
+
+def test_stream_can_be_read_again_after_timed_terms_have_begun(cluster: Cluster) -> None:
+    def call(operation: str, **request: Any) -> Any:
+        query = DynamoQuery(0, operation, json.dumps(request).encode())
+        answer = client.runtime.run(ControlRequest(query, DynamoAnswer))
+        assert answer.status == 200, answer.body
+        return json.loads(answer.body)
+
+    def read_all() -> list[Any]:
+        records = []
+        for shard in call("DescribeStream", StreamArn=arn)["StreamDescription"]["Shards"]:
+            start = {"ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+            iterator = call("GetShardIterator", StreamArn=arn, **start)["ShardIterator"]
+            records += call("GetRecords", ShardIterator=iterator)["Records"]
+        return records
+
+    client = cluster.client()
+    arn = call(
+        "CreateTable",
+        TableName="orders",
+        KeySchema=key_schema("id"),
+        AttributeDefinitions=definitions({"id": "S"}),
+        BillingMode="PAY_PER_REQUEST",
+        StreamSpecification={"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"},
+    )["TableDescription"]["LatestStreamArn"]
+    cluster.kill("bc")
+    cluster.start("b")
+    for count in range(1, 5):
+        call("PutItem", TableName="orders", Item={"id": {"S": "one"}, "n": {"N": str(count)}})
+        cluster.sleep(1)
+        assert len(read_all()) == count
 
 
 def test_image_of_a_stopped_node_does_not_reuse_dots_without_its_witness(cluster: Cluster) -> None:

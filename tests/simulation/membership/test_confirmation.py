@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvorum
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import (
     IncompleteReadWarning,
     NoNodeReachable,
@@ -13,13 +14,16 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.testing import Cluster
+from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 TEMPORARY = (QuorumNotMet, NoNodeReachable)
 
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with Cluster() as cluster:
+    cluster = Cluster()
+    cluster._world.plan.dynamodb = True
+    with cluster:
         cluster.client().create_table("carts")
         cluster.client().table("carts").set("ann", b"book")
         cluster.sleep(1)
@@ -114,3 +118,12 @@ def test_hung_disk_does_not_count_toward_the_majority_of_a_drop(
         cluster.kill("c", at_once=True)
         with pytest.raises(OutcomeUnknown):
             client.drop_table("carts")
+
+
+def test_new_disks_do_not_deny_a_dynamodb_table(cluster: Cluster) -> None:
+    replace_disks(cluster, "ab", then_start="ab")
+    query = DynamoQuery(0, "DescribeTable", b'{"TableName": "orders"}')
+    with only(cluster, "a") as client:
+        assert client.runtime.run(ControlRequest(query, DynamoAnswer)).status >= 500
+        cluster.start("c")
+        assert b"ResourceNotFound" in client.runtime.run(ControlRequest(query, DynamoAnswer)).body
