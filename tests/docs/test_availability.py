@@ -62,6 +62,7 @@ def placement_of(shape: Shape) -> Placement:
         return prepare(cluster)[1]
 
 
+@pytest.mark.wording("the tables of the manual, and the names of their situations")
 @pytest.mark.parametrize("heading", ROWS)
 def test_documented_availability_agrees_with_the_rule_and_the_results(heading: str) -> None:
     stored = stored_file.parse(stored_file.PATH.read_text(encoding="utf-8"))

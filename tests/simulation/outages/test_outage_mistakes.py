@@ -36,11 +36,11 @@ MISTAKES = {
         (Worker, "_look_up", "if self._needs_voters:", "if True:"),
     ),
     "deletes are held back while a replica catches up": (
-        "3 nodes, one dead, one restarted: follow a delete",
+        "3 nodes.*one restarted: follow a delete",
         (Worker, "_read", "not found.known", "not found"),
     ),
     "late refusals never end a read": (
-        "2 regions, cut off in the secondary: get, missing table",
+        "2 regions.*secondary: get, missing table",
         (ClientSession, "_ends_read", "now >= failures.give_up_at", "False"),
     ),
     "a lock reports its last, short attempt": (
