@@ -274,7 +274,10 @@ class Sessions(SessionInterface):
             response.delete_cookie(name + LOGIN_COOKIE_SUFFIX, **self._cookie_attributes(app))
             response.vary.add("Cookie")
         if session or (is_retired and session.modified):
-            if self._save(app, session, replaced.key if replaced and is_login else ""):
+            sets_cookie = self._save(app, session, replaced.key if replaced and is_login else "")
+            # Refreshing the cookie must not undo a view's own change of that cookie.
+            is_refresh = session.token == session.sent_token
+            if sets_cookie and not (is_refresh and _has_cookie(response, name)):
                 attributes = self._cookie_attributes(app)
                 expires = self.get_expiration_time(app, session)
                 response.set_cookie(name, session.token, expires=expires, **attributes)
@@ -346,6 +349,10 @@ class Sessions(SessionInterface):
 
 def _stored_value(saved: Saved | None, name: str) -> Any:
     return VALUES.decode(saved.stored[name]) if saved and name in saved.stored else None
+
+
+def _has_cookie(response: flask.Response, name: str) -> bool:
+    return any(line.startswith(f"{name}=") for line in response.headers.getlist("Set-Cookie"))
 
 
 def _csrf_field(app: flask.Flask) -> str:

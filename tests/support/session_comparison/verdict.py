@@ -89,7 +89,9 @@ class Difference:
         # The framework's own backend can lose a change of the CSRF token, and accept an old form.
         is_refused_form = call.is_post and status == (400 if self.framework == "flask" else 403)
         others = self._wishes("form works").keys() - {index}
-        return is_refused_form and len(self.episode.calls) > 2 and bool(others)
+        is_outdated = any(self.episode.precedes(other, index) for other in others)
+        may_be_overwritten = len(self.episode.calls) > 2 and bool(others)
+        return is_refused_form and (is_outdated or may_be_overwritten)
 
     def _intended(self, name: str) -> list[Any]:
         """Return the values that the last calls which concern a part of the state asked for."""
@@ -98,6 +100,9 @@ class Difference:
             return [True, *wishes.values(), self.before.get(name, False)]
         # After a change of the cookie, a later call may have gone to a session that is now lost.
         later = [index for index in wishes if not self._is_in_lost_session(index)]
+        if self.framework == "flask" and name != "user":
+            # An older value is no worse if Flask has lost the later change too.
+            later = [index for index in later if index in self.own.lineage]
         values = [
             value
             for index, value in wishes.items()
@@ -180,6 +185,8 @@ class Difference:
                 return (empty if clears else {}) | {"user": None}
             case "clear" | "guest":
                 return empty
+            case "forget" if not is_flask and self.settings.save_every_request:
+                return {}  # Django's middleware sets the cookie again.
             case "forget" if not call.raises:
                 return empty
             case "adopt" if not call.raises:

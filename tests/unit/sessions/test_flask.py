@@ -249,6 +249,19 @@ def test_concurrent_request_does_not_undo_a_logout(
     assert browser.fields() == {}
 
 
+def test_view_can_hand_over_another_session_in_place_of_a_permanent_one(shop: flask.Flask) -> None:
+    browser, device = Browser(shop), Browser(shop)
+    browser.request(write(user_id="ann", _permanent=True))
+    device.request(write(user_id="ben"))
+
+    def hand_over(response: flask.Response) -> flask.Response:
+        response.set_cookie("session", device.token)
+        return response
+
+    browser.request(lambda: flask.after_this_request(hand_over))
+    assert browser.fields() == device.fields() == {"user_id": "ben"}
+
+
 def test_token_chosen_by_the_client_is_not_adopted(shop: flask.Flask) -> None:
     browser = Browser(shop)
     for chosen in (FORGED_TOKEN, 100 * "x", "ü"):
