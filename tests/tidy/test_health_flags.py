@@ -18,7 +18,8 @@ READERS = {
     "has_lost_state": (),
     "lost_only_records": (),
     "hung_us": ("protocol/inspection/status.py",),
-    "confirmation.witnesses": ("protocol/inspection/status.py",),
+    "confirmation.witnesses": (),
+    "rollbacks.awaited_by_copy": ("protocol/inspection/status.py", "testing/cluster.py"),
     "is_in_place": ("server/",),  # It opens the files accordingly.
     # For speed, the replica enforces this polled condition directly.
     "sits_out": ("protocol/requests/replica_handler.py",),

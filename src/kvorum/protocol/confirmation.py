@@ -9,7 +9,7 @@ reports its doubt as a temporary error or a warning, never as "does not exist" o
 Knowledge          Confirmed by                            Until then
 =================  ======================================  =======================================
 The disk           A handshake with each other owner,      Raft waits (``health/rollbacks.py``).
-                   which would reveal a rollback
+                   which would reveal a rollback           A put renews the store id.
 The topology       Gossip with an epoch that is not newer  Voters choose no first successor.
 Tables and users   A full exchange with most machines      Logins and changes wait for a second.
 ... on a new disk  A member whose disk is not new, or all  No table is reported as missing.
@@ -81,6 +81,9 @@ class Confirmation:
     def of_disk(self, partition: int) -> bool:
         """Return whether no owner of a partition can still reveal a rollback of this disk."""
         return not self.witnesses or self.witnesses.isdisjoint(self._ring.owners(partition))
+
+    def of_whole_disk(self) -> bool:
+        return not self.witnesses
 
     # The topology.
 

@@ -276,8 +276,8 @@ def late_statement(stage: Stage) -> None:
 def damaged_local_record(stage: Stage) -> None:
     """A node's record is damaged and repaired from an older replica. Then the node writes again."""
     stage.play("cluster a b c n=3 r=2 w=2 exchange=off", "put a k=1 as first", "pass 60ms")
-    stage.play("kill b", "put a k=2 with first", "pass 60ms", "cut c", "start b", "rot a k")
-    stage.play("get a k r=2", "pass 400ms")
+    stage.play("kill b", "put a k=2 with first", "pass 60ms", "start b", "rot a k", "cut c")
+    stage.play("pass 1s", "get a k r=2", "pass 400ms")
     assert values(stage) == {"a": ["1"], "b": ["1"], "c": ["2"]}
     stage.play("put a k=3", "pass 60ms", "heal", "pass 1s")
     enable_anti_entropy(stage)

@@ -69,6 +69,11 @@ class Rollbacks:
         """Whether the node stays out of the Raft groups in which its disk is unconfirmed."""
         return bool(self._witnesses) and not self._continued_at
 
+    @property
+    def awaited_by_copy(self) -> set[int]:
+        """The owners for which a copied directory waits, without a time limit."""
+        return self._witnesses if self._core.store.is_copy else set()
+
     def unwitnessed_since(self, partition: int) -> int:
         """Return the wall time that a partition's Raft terms must exceed, or 0 if there is none."""
         core = self._core
@@ -153,7 +158,7 @@ class Rollbacks:
         core = self._core
         if refusal := core.store.refusal:
             raise _unwritable(refusal)
-        if core.store.is_copy and self.is_waiting:
+        if self.awaited_by_copy:
             try:
                 core.store.accept_copy()
             except OSError as error:
