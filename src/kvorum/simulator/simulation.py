@@ -159,12 +159,9 @@ class World:
         self.wiped_regions = WipedRegionChecker(self)
         self._names = plan.members
         # All machines by member id, including those that have left the cluster.
-        self.all_machines: dict[int, Machine] = {}
-        for member in self.founding.members:
-            self.all_machines[member.id] = Machine(
-                self, member.id, member.id in plan.volatile, self.founding
-            )
-            self.all_machines[member.id].founding = not plan.started_by_hand
+        self.all_machines: dict[int, Machine] = {
+            one.id: self._make_founder(one.id) for one in self.founding.members
+        }
         self.machines = dict(self.all_machines)  # The machines of the current members.
         # The membership changes that have been requested.
         self.membership_requests: list[MembershipRequest] = []
@@ -194,6 +191,11 @@ class World:
             self.lag.start()
         self._healers: dict[int, Callable[[], None]] = {}
         self._last_healer = 0
+
+    def _make_founder(self, member: int) -> Machine:
+        machine = Machine(self, member, member in self.plan.volatile, self.founding)
+        machine.founding = not self.plan.started_by_hand
+        return machine
 
     def pick(self, number: int) -> Machine:
         """Return the member with this number, wrapping around if there are fewer members."""
