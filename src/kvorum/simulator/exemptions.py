@@ -174,7 +174,8 @@ class Exemption(Enum):
     OVERLOAD = Limit(
         "operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`"
     )
-    # A DynamoDB write on a node that takes a jump of its clock for a stall.
+    # A DynamoDB write on a node that takes a jump of its clock for a stall, or a read in the first
+    # half second.
     CLOCK_JUMP = Limit(
         "reference/dynamodb.md#outages", "The node then fails all writes for two seconds"
     )

@@ -1,6 +1,8 @@
 """Every exemption is a published limit or a known fault, and covers no more than its cause."""
 
 import re
+from dataclasses import replace
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -8,7 +10,8 @@ import pytest
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
-from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.run import run_plan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from tests.support.api_model.model.history import Call, Excuse, FaultPeriods, Outcome
@@ -114,3 +117,24 @@ def test_table_may_be_lost_only_with_all_disks(world: World) -> None:
         assert world.data_loss.of_table("carts") is None
         machine.wipe()
     assert world.data_loss.of_table("carts") is Exemption.LOST_METADATA
+
+
+def test_slow_puts_are_counted_if_only_one_node_reaches_the_three_that_they_need() -> None:
+    plan = Plan(1, 4, 3, 16, (TablePlan("default", 2, 3, Durability.ONE),), prompt=True)
+    work = tuple(
+        PlannedWork(2_100_000, 1, kind, "default", key, key)
+        for key, kind in enumerate(["blind", "replace"] * 4)
+    )
+    plan = replace(
+        plan, clients=1, keys=8, work=work, duration=5 * SECOND, client_timeout=5 * SECOND
+    )
+    uses = 0
+    for stranded in combinations(range(1, 5), 3):
+        cuts = [
+            PlannedFault(SECOND, "cut_pair", *pair, 4 * SECOND)
+            for pair in combinations(stranded, 2)
+        ]
+        result = run_plan(replace(plan, faults=tuple(cuts)))
+        assert not result.failures
+        uses += result.exemptions["expired_attempts"]
+    assert uses

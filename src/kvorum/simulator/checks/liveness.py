@@ -202,11 +202,11 @@ class LivenessChecker:
         took = self._world.schedule.now - began
         is_late = took > self._world.plan.stretched(DYNAMODB_LIMIT_US)
         if (is_late or not ok) and self._is_served_since(host, member, began - FAILURE_NOTICED_US):
-            refuses_until = self._jumped_at.get(member, -NEVER) + FREEZE_BACKLOG.us + SECOND
+            # Reads fail only until the node has compared its clock with those of its peers.
+            refusal_us = LIMIT_US if name in DYNAMODB_READS else FREEZE_BACKLOG.us + SECOND
+            refuses_until = self._jumped_at.get(member, -NEVER) + refusal_us
             self._world.fail_unless(
-                Exemption.CLOCK_JUMP.when(
-                    name not in DYNAMODB_READS and not is_late and began < refuses_until
-                ),
+                Exemption.CLOCK_JUMP.when(not is_late and began < refuses_until),
                 "",
                 f"not prompt: {name} has {'ended' if ok else 'failed'} on member {member} after "
                 f"{took // 1000} ms although a majority is reachable",
