@@ -241,7 +241,9 @@ def test_write_command_explains_why_its_preliminary_read_failed(
     cluster.kill("bc")
     at_a = ("--nodes", cluster.address("a"))
     for command in (["put", "k", "v"], ["trace", "put", "k", "v"]):
-        assert terminal.run(*command, "--w", "1", *at_a) == 1
+        assert terminal.run(*command, "--w", "1", *at_a) == 0
+        assert_mentions(terminal.stderr, "too few", "may survive")
+        assert terminal.run(*command, "--w", "1", "--r", "2", *at_a) == 1
         assert_mentions(terminal.stderr, "read before the write", "too few")
         assert "--blind to write without reading first" in terminal.stderr
     assert terminal.run("delete", "k", *at_a) == 1

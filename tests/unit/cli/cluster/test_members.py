@@ -44,6 +44,7 @@ def test_leave_that_would_fill_the_other_disks_needs_a_flag(
     client.statuses.return_value = statuses_with(topology, 60, 40)
     client.change_member.return_value = 2
     monkeypatch.setattr(f"{leave.__module__}.connect_to", lambda *_, **__: nullcontext(client))
+    monkeypatch.setattr(f"{leave.__module__}.tables_of", lambda *_: [])
     with pytest.raises(BadRequest, match="--ignore-disk-space"):
         leave("d", no_wait=True)
     client.change_member.assert_not_called()

@@ -115,7 +115,7 @@ def test_listing_has_the_writes_and_deletes_that_one_owner_has_missed(
 @both_listings
 def test_listing_has_records_that_are_damaged_on_one_owner_each(cluster, listed):
     table = table_at(cluster, "a")
-    table.put_many(VALUES, w=3)
+    table.put_many(VALUES, w=3, durability="all")  # A pending sync would prevent the flush.
     for offset, name in enumerate("abc"):
         damage(cluster, name, slice(offset, None, 5))
     with warnings.catch_warnings(action="ignore", category=IncompleteReadWarning):
