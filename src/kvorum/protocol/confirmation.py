@@ -12,12 +12,12 @@ The disk           A handshake with each other owner,      Raft waits (``health/
                    which would reveal a rollback           A put renews the store id.
 The topology       Gossip with an epoch that is not newer  Voters choose no first successor.
 Tables and users   A full exchange with most machines      Logins and changes wait for a second.
-... on a new disk  A member whose disk is not new, or all  No table is reported as missing.
-                   members that could know better
+... on a new disk  A member whose disk is not new, or      No table is reported as missing.
+                   most voters if none such is reachable
 =================  ======================================  =======================================
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 
 from kvorum.durations import QUERY_TIMEOUT
@@ -42,6 +42,11 @@ def voters_of(topology: Topology) -> tuple[int, ...]:
     primary = primary_region_of(topology.members, ())
     machines = FailureDomains([one for one in topology.members if one.region == primary])
     return tuple(dict.fromkeys(machines.of(member.id) for member in machines.members))
+
+
+def is_majority(voters: tuple[int, ...], members: Container[int]) -> bool:
+    """Return whether most voters are among ``members``. The first voter breaks a tie."""
+    return 2 * sum(voter in members for voter in voters) + (voters[0] in members) > len(voters)
 
 
 class Confirmation:
@@ -101,9 +106,12 @@ class Confirmation:
         """Record that a member has responded to a request for all its tables and users."""
         self.on_equal_tables(member)
         self.is_blank = self.is_blank and is_blank
+        self._end_sync_if_complete()
+
+    def _end_sync_if_complete(self) -> None:
         # The nodes of this machine do not count, because they were down together with this one.
         machines = self._ring.machines.count([self._me, *self._tables_confirmed_at])
-        if machines > self._syncs_needed:
+        if machines > self._syncs_needed and not self.is_blank:
             self.end_sync()
 
     def of_tables_by_all(self, since: int) -> bool:
@@ -130,6 +138,7 @@ class Confirmation:
     def end_sync(self) -> None:
         """Stop waiting for other members' tables and users, and serve those that are known."""
         self._syncs_needed = 0
+        self.check_if_cluster_is_new()
         callbacks, self._after_sync = self._after_sync, []
         for callback in callbacks:
             callback()
@@ -140,25 +149,22 @@ class Confirmation:
         """Return whether this node is blank, and a member is known not to be."""
         return self.is_blank and not self.met.get(member, True)
 
-    def may_know_more(self) -> list[int]:
-        """Return the members that must turn out to be blank before the cluster counts as new.
-
-        Every table was created on a majority of the voters. Their disks may have been lost
-        together, so one other machine of each region must be blank too.
-        """
-        topology, machines = self._ring.topology, self._ring.machines
-        unknown = [one for one in voters_of(topology) if one != self._me and one not in self.met]
-        for region in topology.regions:
-            distant = [
-                member.id
-                for member in topology.members
-                if member.region == region and machines.are_apart(member.id, self._me)
-            ]
-            if not any(member in self.met for member in distant):
-                unknown += distant
-        return sorted({*unknown, *filter(self.can_fill_in, self._ring.member_ids)})
-
     def check_if_cluster_is_new(self) -> None:
-        """Accept an empty list of tables if no member can have a better one."""
-        if self.is_blank and not self.may_know_more():
+        """Accept the known tables if most voters are blank, and no reachable member knows more.
+
+        Those voters may instead have lost their disks while the informed members are unreachable.
+        That looks like a new cluster of which some nodes have yet to start, which must work.
+        """
+        if not self.is_blank:
+            return
+        env, met = self._env, self.met
+        if self.is_syncing and any(map(self._may_connect, self._ring.member_ids)):
+            return  # A member that knows more may be about to connect.
+        if any(self.can_fill_in(member) and env.reaches(member) for member in met):
+            return
+        if is_majority(voters_of(self._ring.topology), {self._me, *met}):
             self.is_blank = False
+            self._end_sync_if_complete()
+
+    def _may_connect(self, member: int) -> bool:
+        return member != self._me and member not in self.met and member not in self._env.on_demand

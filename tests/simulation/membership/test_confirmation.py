@@ -1,6 +1,7 @@
 """A node whose tables are unconfirmed reports doubt, and keeps serving what it safely can."""
 
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -28,6 +29,16 @@ def cluster() -> Iterator[Cluster]:
         cluster.client().table("carts").set("ann", b"book")
         cluster.sleep(1)
         yield cluster
+
+
+def new_cluster(absent: str, **layout: Any) -> Cluster:
+    """Return a cluster in which some nodes never start."""
+    cluster = Cluster(**layout)
+    cluster._world.plan.dynamodb = True
+    cluster._settle = lambda at_once: None
+    for machine in cluster._machines(absent):
+        machine.should_run = False
+    return cluster
 
 
 def only(cluster: Cluster, node: str) -> kvorum.Client:
@@ -58,10 +69,9 @@ def test_cut_off_node_warns_that_its_list_of_tables_may_be_outdated(cluster: Clu
         assert names(minority) == ["default"]
 
 
-@pytest.mark.parametrize("nodes", ["a", "ab"])
-def test_new_disks_do_not_deny_a_table_even_after_a_restart(cluster: Cluster, nodes: str) -> None:
-    replace_disks(cluster, nodes, then_start=nodes)
-    replace_disks(cluster, "", then_start=nodes)
+def test_new_disk_does_not_deny_a_table_even_after_a_restart(cluster: Cluster) -> None:
+    replace_disks(cluster, "a", then_start="a")
+    replace_disks(cluster, "", then_start="a")
     with only(cluster, "a") as client:
         with pytest.raises(TEMPORARY):
             client.table("carts").get("ann")
@@ -75,11 +85,11 @@ def test_new_disks_do_not_deny_a_table_even_after_a_restart(cluster: Cluster, no
             client.table("other").get("ann")
 
 
-def test_new_disks_do_not_deny_the_table_of_a_running_client(cluster: Cluster) -> None:
+def test_new_disk_does_not_deny_the_table_of_a_running_client(cluster: Cluster) -> None:
     with only(cluster, "a") as client:
         carts = client.table("carts")
         assert carts.get("ann")
-        replace_disks(cluster, "ab", then_start="ab")
+        replace_disks(cluster, "a", then_start="a")
         with pytest.raises(TEMPORARY):
             carts.get("ann")
         with pytest.raises(TEMPORARY):
@@ -92,9 +102,37 @@ def test_new_cluster_serves_new_tables_before_its_last_node_starts(cluster: Clus
         client.create_table("orders")
         client.table("orders").set("ann", b"book")
         assert client.table("orders").get("ann").value == b"book"
-        cluster.start("c")
-        with pytest.raises(UnknownTable):
-            client.table("carts").get("ann")
+        assert names(client) == ["default", "orders"]
+
+
+@pytest.mark.parametrize(
+    ("layout", "absent"),
+    [({}, "c"), ({}, "a"), ({"nodes": 2}, "b"), ({"regions": ["eu", "us"]}, "def")],
+)
+def test_new_cluster_denies_a_table_once_most_voters_have_started(
+    layout: dict[str, Any], absent: str
+) -> None:
+    with new_cluster(absent, **layout) as cluster, pytest.raises(UnknownTable):
+        cluster.client("b" if absent == "a" else "a").table("carts").get("ann")
+
+
+def test_new_cluster_has_locks_and_dynamodb_before_its_last_node_starts() -> None:
+    query = DynamoQuery(0, "ListTables", b"{}")
+    with new_cluster("c") as cluster, only(cluster, "a") as client:
+        assert client.runtime.run(ControlRequest(query, DynamoAnswer)).status == 200
+        lock = client.lock("leader")
+        assert lock.acquire(timeout=8)
+        lock.release()
+
+
+def test_new_disks_of_most_voters_wait_for_a_member_that_connects_later(cluster: Cluster) -> None:
+    cluster.kill("abc", at_once=True)
+    for node in "ab":
+        cluster._machine(node).wipe()
+    cluster.start("ab", at_once=True)
+    cluster._world.schedule.at(cluster.now + 400_000, cluster._machine("c").start)
+    with only(cluster, "a") as client:
+        assert names(client) == ["carts", "default"]
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
@@ -120,8 +158,8 @@ def test_hung_disk_does_not_count_toward_the_majority_of_a_drop(
             client.drop_table("carts")
 
 
-def test_new_disks_do_not_deny_a_dynamodb_table(cluster: Cluster) -> None:
-    replace_disks(cluster, "ab", then_start="ab")
+def test_new_disk_does_not_deny_a_dynamodb_table(cluster: Cluster) -> None:
+    replace_disks(cluster, "a", then_start="a")
     query = DynamoQuery(0, "DescribeTable", b'{"TableName": "orders"}')
     with only(cluster, "a") as client:
         assert client.runtime.run(ControlRequest(query, DynamoAnswer)).status >= 500

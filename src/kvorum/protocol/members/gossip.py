@@ -185,7 +185,7 @@ class Gossip:
     def pull_while_blank(self) -> None:
         """On a new disk, ask the members in turn until one of them can confirm the tables."""
         core = self._core
-        core.confirmation.check_if_cluster_is_new()  # An awaited member may have been removed.
+        core.confirmation.check_if_cluster_is_new()  # An awaited member may have failed.
         if core.confirmation.is_blank and (peers := list(filter(core.env.reaches, core.peer_ids))):
             self.pull(peers[self._number % len(peers)])
 

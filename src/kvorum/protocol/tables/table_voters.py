@@ -14,7 +14,7 @@ cluster is, and a cluster of one or two nodes has one.
 from collections.abc import Container
 
 from kvorum.errors import QuorumNotMet
-from kvorum.protocol.confirmation import voters_of
+from kvorum.protocol.confirmation import is_majority, voters_of
 from kvorum.protocol.shared_state import SharedState
 
 
@@ -35,8 +35,7 @@ class TableVoters:
         """Return whether some members, by default with this node, are a majority of the voters."""
         voters, me = voters_of(self._shared.ring.topology), self._shared.me
         present = [voter for voter in voters if (with_me if voter == me else voter in members)]
-        # The first voter breaks a tie, so that one of two halves can continue.
-        return 2 * len(present) + (voters[0] in present) > len(voters)
+        return is_majority(voters, present)
 
     @property
     def are_reachable(self) -> bool:
@@ -65,13 +64,10 @@ class TableVoters:
         return self.refusal_of_new_disk(outcome) if self._shared.confirmation.is_blank else None
 
     def refusal_of_new_disk(self, outcome: str) -> QuorumNotMet:
-        """Return the error for a missing table, if even most voters may have lost their tables."""
-        shared = self._shared
-        awaited = shared.confirmation.may_know_more()
-        names = ", ".join(one.name for one in shared.ring.topology.members if one.id in awaited)
+        """Return the error for a missing table, while this node is fetching the tables."""
         return QuorumNotMet(
-            f"{outcome}, because its disk is new, and these nodes may know more: "
-            f"{names}. Retry when they are reachable or, in a new cluster, create it first"
+            f"{outcome}, because its disk is new, and it has yet to fetch the tables and users "
+            "from the other nodes. Retry in a moment"
         )
 
     # New tables.
