@@ -55,7 +55,7 @@ class Application:
                     self.open(name)[key].add(1)
                 case _:
                     self.open(name).put(key, VALUE)
-        with client.lock("first"):
+        with client.lock("first", timeout_seconds=60):
             self.keys["locks"] = cluster.find_key(client, LOCKS)
         # The first consumer has yet to receive a write, and the second one a delete.
         followed, key = client.table("followed"), self.keys["followed"]

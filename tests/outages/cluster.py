@@ -58,6 +58,8 @@ class OutageCluster(Cluster):
         self.shape = shape
         self._world = World(_plan(shape), Trace(), is_judged=False)
         self.scheduler = ThreadScheduler(self._world.schedule)
+        for node in shape.never_started:
+            self._machine(node).should_run = False
         self.beside = "a"
         self.login = OWNER, key_of(SECRET, OWNER, 0)  # For new clients, if the cluster has users.
         self._key_partition = next(
@@ -121,7 +123,7 @@ class OutageCluster(Cluster):
             partitions,
             key=partitions[self._key_partition],
             catalog=partitions[client.explain("dynamodb", "tables").partition],
-            voters=self._names(ring.topology.voters),
+            voters=self._names(ring.topology.voters) or self.shape.nodes,
         )
 
     def with_node_names(self, text: str) -> str:

@@ -63,8 +63,8 @@ def prepare(app: Application) -> None:
     app.dynamodb("PutItem", **ORDERS, Item=key(app))
     app.dynamodb("PutItem", **person(app))
     app.saved["stream"] = created["TableDescription"]["LatestStreamArn"]
-    if kvorum.__version__ == "0.5.0":
-        return  # That release has no vector indexes.
+    if kvorum.__version__ == "0.5.0" or app.cluster.shape.never_started:
+        return  # A vector index requires that all nodes are known to run a later release.
     vectors = {
         "IndexName": "similar",
         "VectorAttribute": {"AttributeName": "embedding"},

@@ -34,10 +34,11 @@ def cell_name(situation: Situation, call: Call) -> str:
 
 
 def calls_of(shape: Shape) -> list[Call]:
-    """A secure cluster differs only in what a node must know before it serves a client."""
     if shape.has_users:
+        # A secure cluster differs only in what a node must know before it serves a client.
         return [call for call in CALLS if Role.METADATA in call.needs]
-    return [call for call in CALLS if not call.needs_users]
+    unprepared = ("SearchVectors",) if shape.never_started else ()
+    return [call for call in CALLS if not call.needs_users and call.name not in unprepared]
 
 
 def prepare(cluster: OutageCluster) -> tuple[Application, Placement]:

@@ -120,6 +120,8 @@ class Rule:
             case Role.CONTROLLER:
                 voters = set(placement.voters)
                 has_majority = 2 * len(voters & self._with_data) > len(voters)
+                # The first change of a cluster's topology needs all voters.
+                has_majority &= not self._situation.shape.never_started
                 return _available(has_majority and not self._awaits_votes, has_majority)
             case Role.ATOMIC_LISTING:
                 # A node that has crashed catches up only when it has reached all other owners.

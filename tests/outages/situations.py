@@ -15,6 +15,7 @@ class Shape:
     key_owners: str
     secondary_region: str = ""
     has_users: bool = False
+    never_started: str = ""  # The application creates its tables without these nodes.
 
     @property
     def nodes(self) -> str:
@@ -48,6 +49,7 @@ class Situation:
 ONE: Final = Shape("1 node", ("a",), "a")
 TWO: Final = Shape("2 nodes", tuple("ab"), "ab")
 THREE: Final = Shape("3 nodes", tuple("abc"), "abc")
+NEW: Final = Shape("3 new nodes", tuple("abc"), "abc", never_started="c")
 SECURE: Final = Shape("3 secure nodes", tuple("abc"), "abc", has_users=True)
 SIX: Final = Shape("6 nodes", tuple("abcdef"), "cde")  # The voters are a, b and c.
 TWO_MACHINES: Final = Shape("2 machines", ("ab", "cd"), "abc")
@@ -81,6 +83,7 @@ SITUATIONS: Final = (
     Situation(THREE, "own node cut off", "c", cut_off="c"),
     Situation(THREE, "own node just cut off", "c", cut_off="c", old_client=True, sudden=True),
     Situation(THREE, "own node cut off, on a new disk", "c", cut_off="c", new_disk="c"),
+    Situation(NEW, "one never started", "a", dead="c"),
     Situation(SECURE, "one dead, one on a new disk", "b", dead="a", new_disk="b"),
     Situation(SECURE, "own node cut off, restarted", "c", cut_off="c", restarted="c"),
     Situation(SECURE, "own node cut off, on a new disk", "c", cut_off="c", new_disk="c"),
