@@ -53,7 +53,7 @@ class Exemption(Enum):
     # A table, a user's change or a topology, on the nodes that have lost it with their data.
     LOST_METADATA = Limit(
         "limitations.md#after-several-faults-at-once",
-        "Table settings, users and the topology can be lost too",
+        "Table settings, users and the topology can be lost too, or be reported as missing",
     )
     # A write whose partition has moved to nodes without disks, which have all stopped since.
     MEMORY_ENGINE = Limit(

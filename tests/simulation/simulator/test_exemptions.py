@@ -9,6 +9,7 @@ import pytest
 
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
+from kvorum.protocol.confirmation import voters_of
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
@@ -138,3 +139,12 @@ def test_slow_puts_are_counted_if_only_one_node_reaches_the_three_that_they_need
         assert not result.failures
         uses += result.exemptions["expired_attempts"]
     assert uses
+
+
+def test_table_may_be_denied_only_on_the_new_disks_of_most_voters(world: World) -> None:
+    voters = [world.machines[one] for one in voters_of(world.ring.topology)]
+    for machine in voters[: (len(voters) + 1) // 2]:
+        assert world.data_loss.of_denial(voters[0]) is None
+        machine.wipe()
+    assert world.data_loss.of_denial(voters[0]) is Exemption.LOST_METADATA
+    assert world.data_loss.of_denial(voters[-1]) is None

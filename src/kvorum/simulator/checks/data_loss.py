@@ -16,6 +16,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_GENERATIONS, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.protocol.confirmation import is_majority, voters_of
 from kvorum.simulator.checks.key_history import FOREVER, AcknowledgedCopy, KeyHistory, Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.ledger import BUFFERED, SYNCED, Cause, Loss
@@ -153,6 +154,14 @@ class DataLoss:
             bool(self._ledger.all_losses())
             and all(self._ledger.losses(one) or one.member in gone for one in founders)
         )
+
+    def of_denial(self, machine: "Machine") -> Exemption | None:
+        """Return why a node may deny a table: its disk and those of most voters are new."""
+        world = self._world
+        lost = {one.member for one in world.all_machines.values() if self._ledger.losses(one)}
+        is_new = machine.member in lost or machine.member > world.plan.members
+        voters = voters_of(machine.newest_topology)
+        return Exemption.LOST_METADATA.when(is_new and is_majority(voters, lost))
 
     def of_metadata(self, machine: "Machine", changed_at: int) -> Exemption | None:
         """Return why a node may lack a change of a table or user that it had confirmed."""

@@ -90,6 +90,11 @@ class Sdk(CoroutineClient):
         self._check_promptness(query, target, began, is_ok)
         document = msgspec.json.decode(answer.body or b"{}")  # TagResource returns no body.
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
+        world = self._world
+        if name == "ResourceNotFoundException" and world.exemptions.use(
+            world.data_loss.of_denial(world.all_machines[target])
+        ):
+            name = "ServiceUnavailable"
         return name, document
 
     def _is_excused(self, query: DynamoQuery, answer: DynamoAnswer) -> bool:
