@@ -366,6 +366,11 @@ class PeerClocks:
         return self.confirmed_wall or self._env.system_wall + self.offset
 
     @property
+    def earliest_guess(self) -> int:
+        """The confirmed time, or else the earlier of this node's clock and the peers' clocks."""
+        return self.confirmed_wall or self._env.system_wall + min(self.offset, 0)
+
+    @property
     def latest_wall(self) -> int:
         """The wall time or, if that is in doubt, the latest time that may be right.
 

@@ -145,6 +145,18 @@ def test_later_writes_win_when_the_only_witness_returns_late(cluster: Cluster) -
     assert [seats.get(seat).values for seat in SEATS] == [(b"bob",)] * 4 + [()] + [(b"ann",)] * 3
 
 
+@pytest.mark.parametrize("ahead", "ab")
+def test_one_of_two_clocks_cannot_push_timed_terms_ahead(cluster: Cluster, ahead: str) -> None:
+    seats = cluster.client().table("seats")
+    before = context_clock(seats.get(SEATS[0]).context)
+    cluster.kill("abc", at_once=True)
+    cluster.clock(ahead, 365 * 86_400, at_once=True)
+    cluster.start("ab", at_once=True)
+    cluster.sleep(15)
+    seats.set(SEATS[0], b"ann")
+    assert SECOND < context_clock(seats.get(SEATS[0]).context) - before < 60 * SECOND
+
+
 @pytest.mark.parametrize("absent", ["nobody", "an older release", "this release"])
 def test_indexes_jump_only_without_an_owner_that_knows_timed_terms(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, absent: str

@@ -417,7 +417,8 @@ class RaftGroups:
     def next_term_of(self, log: RaftLog) -> int:
         """Return the term for this node's next election."""
         if is_timed(log.term):
-            return next_term(max(log.term, log.next_record_index, self.start_index), self.me)
+            wall = min(self._core.clocks.earliest_guess, START_INDEX_MAX)
+            return next_term(max(log.term, log.next_record_index, wall), self.me)
         return next_term(log.term, self.me)
 
     def step_down(self, log: RaftLog) -> None:

@@ -11,6 +11,9 @@ writes therefore win both the elections and anti-entropy when the absent owner r
 
 Once a group has timed terms, each election takes the time again. Record indexes thus keep rising
 even under a leader that has not seen the entries of its predecessor, which may be compacted.
+
+If clocks disagree, a term takes the earlier time. Terms never fall, so a term from the future would
+leave all later rollbacks unprotected until that time has come.
 """
 
 from typing import Final
