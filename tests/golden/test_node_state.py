@@ -4,10 +4,12 @@ Never change a sample. If a format changes, add another one.
 """
 
 import msgspec
+import pytest
 
 from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.backup.last_restorable import LastRestorable
+from kvorum.protocol.health.rollbacks import Rollbacks, RollbackState
 from kvorum.storage.identity import CleanStop
 from kvorum.storage.wal_records import Logged, decode_frames
 from kvorum.storage.wal_retention import Reader, Readers
@@ -35,6 +37,20 @@ def test_node_starts_with_the_stored_state():
     assert NodeFences(node).versions == {b"a table!": 12_345}
     assert node.scrub._scrub_at == 16_384
     assert LastRestorable(node).period == RestorablePeriod(1, 2, 4_000_000_000)
+
+
+@pytest.mark.parametrize(
+    ("row", "upgraded"),
+    [
+        (b"\x92\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!", []),
+        (b"\x93\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!\x92\x02\x03", [2, 3]),
+    ],
+    ids=["format 1", "format 2"],
+)
+def test_rollback_state_is_read(row: bytes, upgraded: list[int]):
+    node = OneNode().node
+    node.store.put(b"\x00rollback", row)
+    assert Rollbacks(node)._state == RollbackState(1_800_000_000, [b"a nonce!"], upgraded)
 
 
 def test_clean_stop_marker_lists_the_readers_of_the_log():
