@@ -180,6 +180,19 @@ def test_indexes_jump_only_without_an_owner_that_knows_timed_terms(
     )
 
 
+def test_timed_terms_are_logged_once_per_start(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    notes: list[str] = []
+    monkeypatch.setattr(cluster._machine("b"), "note", notes.append)
+    for count, stopped in enumerate(["b", "bc", "b"]):
+        cluster.kill(stopped)
+        cluster.start("b")
+        cluster.client().table("seats").set_many(dict.fromkeys(SEATS, b"ann"))
+        assert notes.count("timed_terms_in_use") == count
+        cluster.start("c")
+
+
 def test_stream_can_be_read_again_after_timed_terms_have_begun(cluster: Cluster) -> None:
     def call(operation: str, **request: Any) -> Any:
         query = DynamoQuery(0, operation, json.dumps(request).encode())

@@ -73,9 +73,9 @@ class RaftGroups:
     """This node's replicas of all Raft groups. There is one group for each partition."""
 
     __slots__ = (
-        "_busy_until", "_core", "_deferral_timer", "_deferring", "_known_terms", "_remote_logs",
-        "_reported_terms", "_started_at", "_stored_states", "active_leaders", "active_logs",
-        "conditions", "cross_checks", "env", "leaders", "logs", "may_defer", "me",
+        "_busy_until", "_core", "_deferral_timer", "_deferring", "_has_timed_terms", "_known_terms",
+        "_remote_logs", "_reported_terms", "_started_at", "_stored_states", "active_leaders",
+        "active_logs", "conditions", "cross_checks", "env", "leaders", "logs", "may_defer", "me",
         "primary_region", "replaced_records", "replica_sets", "retention", "ring", "state_machine",
         "when_durable",
     )  # fmt: skip
@@ -116,10 +116,12 @@ class RaftGroups:
         self._deferring: dict[int, RaftLeader] = {}
         self.may_defer = True  # False while the node is stopping.
         self._busy_until = 0  # Until this time, a new entry closely follows the previous one.
+        self._has_timed_terms = False
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in core.store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
             self._known_terms[partition] = stored_term(state)
+            self._report_if_timed(stored_term(state))
             self._stored_states[partition] = state
             self.retention.add_unopened(partition, state)
             if stored_history(state).joined_at:
@@ -408,6 +410,13 @@ class RaftGroups:
         if term > log.term:
             log.enter_term(term)
             self.step_down(log)
+            self._report_if_timed(term)
+
+    def _report_if_timed(self, term: int) -> None:
+        """Log the first timed term of each start, for operators who plan to roll back."""
+        if is_timed(term) and not self._has_timed_terms:
+            self._has_timed_terms = True
+            self.env.report("timed_terms_in_use")
 
     def outrank_forgotten_terms(self, log: RaftLog) -> None:
         """Enter a timed term before this node takes part without all witnesses (``terms.py``)."""
