@@ -22,6 +22,7 @@ QUICK = {
     "test_restarts.py",
     "test_rights.py",
     "test_runbooks_coverage.py",
+    "test_session_double_click.py",
 }
 
 

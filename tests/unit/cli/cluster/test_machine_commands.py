@@ -31,6 +31,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Any:
     fake.change_member.return_value = fake.recover_topology.return_value = 7
     for module in (clear_rollback, members, set_node):
         monkeypatch.setattr(module, "connect_to", lambda *_, **__: nullcontext(fake))
+    monkeypatch.setattr(members, "tables_of", lambda *_: [])
     return fake
 
 
