@@ -80,7 +80,7 @@ def test_restore_waits_until_the_list_of_tables_has_the_new_table(backup, monkey
         client = cluster.client()
         outdated, current = [client.tables()] * 4, client.tables
         monkeypatch.setattr(
-            type(client), "tables", lambda _: outdated.pop() if outdated else current()
+            "kvorum.backup.restore._tables", lambda _: outdated.pop() if outdated else current()
         )
         Restore(client, backup).run_table("default", "copy")
         assert client.table("copy").get("alice").value == b"book"
@@ -90,7 +90,7 @@ def test_restore_names_a_new_table_that_is_never_listed(backup, monkeypatch):
     with Cluster() as cluster:
         client = cluster.client()
         outdated = client.tables()
-        monkeypatch.setattr(type(client), "tables", lambda _: outdated)
+        monkeypatch.setattr("kvorum.backup.restore._tables", lambda _: outdated)
         with pytest.raises(CommandFailed, match=r"copy\.restoring"):
             Restore(client, backup).run_table("default", "copy")
 
@@ -115,7 +115,7 @@ def test_resumed_restore_keeps_dead_letters_if_a_finished_table_is_listed_late(
             name = next(hidden, "")
             return [table for table in current() if table.name != name]
 
-        monkeypatch.setattr(type(client), "tables", tables)
+        monkeypatch.setattr("kvorum.backup.restore._tables", tables)
         Restore(client, backup).run()
         assert [letter.event.key for letter in DeadLetters(client, "jobs", "mail").all()] == [b"a"]
 

@@ -67,7 +67,8 @@ def owners_of(cluster: Cluster, table: str, key: str) -> str:
 def damage(cluster: Cluster, name: str, indexes: slice) -> None:
     stored = list(records_on(cluster, name))
     store = node_of(cluster, name).store
-    drain(store.buffer)
+    while not drain(store.buffer):
+        cluster.sleep(0.001)  # A sync is under way.
     for key in stored[indexes]:
         machine_of(cluster, name).rot(key)
 
@@ -115,7 +116,7 @@ def test_listing_has_the_writes_and_deletes_that_one_owner_has_missed(
 @both_listings
 def test_listing_has_records_that_are_damaged_on_one_owner_each(cluster, listed):
     table = table_at(cluster, "a")
-    table.put_many(VALUES, w=3, durability="all")  # A pending sync would prevent the flush.
+    table.put_many(VALUES, w=3)
     for offset, name in enumerate("abc"):
         damage(cluster, name, slice(offset, None, 5))
     with warnings.catch_warnings(action="ignore", category=IncompleteReadWarning):
