@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.features.read_your_writes import ReadYourWritesGet, RemoteReplicaRead
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.protocol.requests.quorum_read import QuorumRead, RemoteState
+from kvorum.protocol.requests.quorum_read import RemoteState
 from kvorum.wire.batch_client import Link, ReplyHandler
 
 if TYPE_CHECKING:
@@ -75,7 +75,8 @@ def check_not_stuck(process: "Process") -> None:
         return
     if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
         return  # The request is not stuck, because a timer will make it read the replicas again.
-    if isinstance(oldest, QuorumRead) and oldest.remote_state is RemoteState.PAUSED:
+    # Compiled abstract classes share one cache, so ``isinstance`` can miss a ``QuorumRead``.
+    if getattr(oldest, "remote_state", None) is RemoteState.PAUSED:
         return  # Likewise, a timer will make it read the other regions again.
     links = chain(env.links.values(), env.large_links.values())
     if any(_awaits_response(link, oldest) for link in links):
