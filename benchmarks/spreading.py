@@ -153,6 +153,7 @@ class SpreadingWorld(GossipWorld):
     def following_for(self, node: GossipNode) -> TopologySync:
         core: Any = SimpleNamespace(
             env=node,
+            confirmation=SimpleNamespace(epochs={}),
             ring=SimpleNamespace(topology=self.topology),
         )
         tracker = TopologySync(core)
