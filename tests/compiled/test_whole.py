@@ -45,7 +45,11 @@ def test_interpreted_subclasses_of_compiled_classes_can_be_instantiated(
 
 
 # These tests monkeypatch module attributes, which has no effect on compiled functions.
-PATCHED = ("resent_if_handling_its_response_was_interrupted", "are_checked_only_when_due")
+PATCHED = (
+    "resent_if_handling_its_response_was_interrupted",
+    "are_checked_only_when_due",
+    "test_lost_responses",
+)
 
 
 def test_client_unit_tests_pass_on_the_compiled_build(monkeypatch: pytest.MonkeyPatch) -> None:
