@@ -441,10 +441,6 @@ class RecordLayout:
             others = [other for other in placement.tables if other != table]
             self._publish(Placement(placement.is_by_table, placement.has_ring_rows, others))
 
-    def check_structure(self, lo: bytes, hi: bytes) -> None:
-        for low, high in self.stored_ranges(lo, hi):
-            self.engine.check_structure(low, high)
-
     def convert(self, is_by_table: bool, limit: int) -> int:
         """Move up to ``limit`` records to the given layout, and return their number.
 

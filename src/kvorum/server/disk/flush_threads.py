@@ -7,6 +7,9 @@ or convert its layout between two memtables. Both threads work on jobs that the 
 prepared, and send their results back to it. Only the event loop changes the write buffer and the
 log, so a slow sync or flush does not block it.
 
+The flush thread also checks the engine's structure, because no commit may run beside such a check.
+Requests for checks are merged while they wait. A flush interrupts a check, which continues later.
+
 After a transient error (see ``storage/engines/error_classification.py``), the slice is retried with
 exponential backoff. Meanwhile the memtable fills up, and the buffer eventually rejects puts. Any
 other error is permanent: the buffer is marked as failed and stops acknowledging writes.
@@ -24,8 +27,9 @@ import structlog
 from kvorum.backoff import Backoff
 from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.server.disk.flush_pace import FlushPace
-from kvorum.storage.engine import EngineFailed, EngineFull
+from kvorum.storage.engine import EngineFailed, EngineFull, Ranges
 from kvorum.storage.flush import MemtableFlush
+from kvorum.storage.key_ranges import add_range
 from kvorum.storage.layout import ConversionStep
 from kvorum.storage.wal import WalSyncTicket
 from kvorum.storage.write_buffer import Memtable, WriteBuffer
@@ -65,7 +69,10 @@ class FlushThreads:
         self._flushes: SimpleQueue[Job | None] = SimpleQueue()
         # Callbacks that the threads pass to the event loop.
         self._results: SimpleQueue[Job] = SimpleQueue()
-        self._flushing = False
+        self._flushing = False  # Whether a flush is queued or running.
+        self._is_checking = False  # The same for a check.
+        self._requested_checks: Ranges = []  # Ranges of engine keys.
+        self._unfinished_check: Ranges = []  # What the engine has returned after an interruption.
         self._is_compacting = False
         self._is_moving = False  # Whether the last step of a conversion has moved records.
         self._compaction_requested = Event()
@@ -113,7 +120,18 @@ class FlushThreads:
 
     def request_check(self, lo: bytes, hi: bytes) -> None:
         """Have the engine check its structure in a range of keys."""
-        self._flushes.put(partial(self._check_structure, lo, hi))
+        add_range(self._requested_checks, lo, hi)
+        self._begin_check()
+
+    def _begin_check(self) -> None:
+        requested, unfinished = self._requested_checks, self._unfinished_check
+        if (requested or unfinished) and not (self._is_checking or self._is_check_interrupted()):
+            self._is_checking, self._requested_checks, self._unfinished_check = True, [], []
+            self._flushes.put(partial(self._check_structure, requested, unfinished))
+
+    def _is_check_interrupted(self) -> bool:
+        """Return whether a check must give way. The flush thread calls this too."""
+        return self._flushing or self._is_stopped
 
     def _begin_flush(self) -> None:
         frozen = self._buffer.flushable
@@ -147,6 +165,11 @@ class FlushThreads:
             self._flushes.put(self._trim)
             self._on_change()
         self.wake()
+        self._begin_check()
+
+    def _on_checked(self, unfinished: Ranges) -> None:
+        self._is_checking, self._unfinished_check = False, unfinished
+        self._begin_check()
 
     def _on_converted(self, step: ConversionStep, error: Exception | None) -> None:
         self._on_change()
@@ -268,13 +291,17 @@ class FlushThreads:
             self._has_failed = True
             self._report(partial(self._fail, failure))
 
-    def _check_structure(self, lo: bytes, hi: bytes) -> None:
-        if self._stopping.is_set():
-            return
+    def _check_structure(self, requested: Ranges, ranges: Ranges) -> None:
+        buffer = self._buffer
+        for lo, hi in requested:
+            for low, high in buffer.layout.stored_ranges(lo, hi):
+                add_range(ranges, low, high)
+        unfinished: Ranges = []
         try:
-            self._buffer.layout.check_structure(lo, hi)
+            unfinished = buffer.engine.check_ranges(ranges, self._is_check_interrupted)
         except EngineFailed as error:  # The next scrub makes up for a transient failure.
-            self._report(partial(self._buffer.on_engine_error, error))
+            self._report(partial(buffer.on_engine_error, error))
+        self._report(partial(self._on_checked, unfinished))
         if self._is_compacting:
             self._trim()  # This job has interrupted the compaction.
 

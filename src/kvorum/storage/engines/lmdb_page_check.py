@@ -2,15 +2,21 @@
 
 LMDB trusts the numbers, offsets and lengths in its pages. A wrong one can kill the process, or make
 a later commit overwrite other records, although all records are still readable until then.
+
+Every check must read the whole list of free pages, however few other pages it covers. Callers
+should therefore pass all their ranges at once.
 """
 
 import os
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from itertools import islice
+from operator import itemgetter
 from struct import Struct
 from struct import error as struct_error
 from typing import Final, NamedTuple
 
-from kvorum.storage.engine import RECOVERY_ADVICE, EngineDamaged
+from kvorum.storage.engine import RECOVERY_ADVICE, EngineDamaged, Ranges
 from kvorum.storage.engines.lmdb_file_check import (
     BRANCH,
     IN_OVERFLOW_PAGES,
@@ -30,7 +36,9 @@ from kvorum.storage.engines.lmdb_file_check import (
 )
 
 BEYOND_ALL: Final = b"\xff" * 512
+ALL_KEYS: Final[Ranges] = [(b"", BEYOND_ALL)]
 FIRST_DATA_PAGE: Final = 2
+FREE_PAGES_AT_ONCE: Final = 4096  # A check can be interrupted after this many free pages.
 _MALFORMED: Final = (struct_error, ValueError, TypeError, IndexError, OverflowError, EngineDamaged)
 
 _nodes_start: Final = Struct("<14xH")  # In a page header.
@@ -46,20 +54,26 @@ class _Subtree(NamedTuple):
     hi: bytes = BEYOND_ALL
 
 
-def check_pages(path: str, lo: bytes = b"", hi: bytes = BEYOND_ALL) -> None:
-    """Raise `EngineDamaged` if a page that leads to keys in a range is damaged.
+def never() -> bool:
+    return False
 
-    No commit may run meanwhile.
+
+def check_pages(
+    path: str, ranges: Ranges = ALL_KEYS, is_interrupted: Callable[[], bool] = never
+) -> Ranges:
+    """Raise `EngineDamaged` if a page that leads to keys in some sorted ranges is damaged.
+
+    Return the ranges that remain because the check was interrupted. No commit may run meanwhile.
     """
     if not os.path.exists(path) or not os.path.getsize(path):
-        return
+        return []
     with open(path, "rb") as file:
         meta = read_meta(file.fileno())
         if meta is None:
             raise EngineDamaged(f"the first pages of {path} are damaged. {RECOVERY_ADVICE}")
-        walk = PageWalk(file.fileno(), meta)
+        walk = PageWalk(file.fileno(), meta, is_interrupted)
         try:
-            for _ in walk.pages(lo, hi):
+            for _ in walk.pages(ranges):
                 pass
         except _MALFORMED as error:
             raise EngineDamaged(
@@ -71,34 +85,56 @@ def check_pages(path: str, lo: bytes = b"", hi: bytes = BEYOND_ALL) -> None:
             raise EngineDamaged(
                 f"page {walk.number} of {path} cannot be read. {RECOVERY_ADVICE}"
             ) from error
+    return [(lo, min(hi, walk.checked_from)) for lo, hi in ranges if lo < walk.checked_from]
 
 
 class PageWalk:
-    """One pass over the B-trees of an open data file."""
+    """One pass over the B-trees of an open data file, in descending order of the keys."""
 
-    def __init__(self, file: int, meta: Meta) -> None:
+    def __init__(self, file: int, meta: Meta, is_interrupted: Callable[[], bool] = never) -> None:
         self._file = file
         self._meta = meta
+        self._is_interrupted = is_interrupted
         self._is_taken = bytearray()  # For each page, whether it was found to be used or free.
         self.number = 0  # The page that is being checked.
+        # The walk has finished with all keys from this one on. The database of long values comes
+        # after that of the records, which fits this order because its keys are small numbers.
+        self.checked_from = BEYOND_ALL
 
-    def pages(self, lo: bytes = b"", hi: bytes = BEYOND_ALL) -> Iterator[int]:
-        """Check the pages of LMDB's own trees and those of a range, and yield their numbers."""
+    def pages(self, ranges: Ranges = ALL_KEYS) -> Iterator[int]:
+        """Check the pages of LMDB's own trees and those of the ranges, and yield their numbers."""
         meta = self._meta
         # An intact file can lack only some free pages at its end.
         if meta.file_bytes > 2 * os.fstat(self._file).st_size + (1 << 30):
             raise ValueError("it declares more pages than the file has")
         self._is_taken = bytearray(meta.last_page + 1)
-        unvisited = [_Subtree(meta.root), _Subtree(meta.free_root, hi=b"")]
+        # The free pages come first, so that an interrupted walk has compared its pages with them.
+        yield from self._tree_pages(_Subtree(meta.free_root, hi=b""), ranges)
+        self.number = meta.free_root
+        free = free_pages(self._file, meta)
+        while not self._is_interrupted() and (numbers := list(islice(free, FREE_PAGES_AT_ONCE))):
+            for number in numbers:
+                self._take(number)
+        yield from self._tree_pages(_Subtree(meta.root), ranges)
+
+    def _tree_pages(self, root: _Subtree, ranges: Ranges) -> Iterator[int]:
+        unvisited = [root]
         while unvisited:
             tree = unvisited.pop()
-            if tree.page != NO_PAGE and (tree.depth <= 0 or (tree.lo < hi and lo < tree.hi)):
-                self.number = tree.page
-                unvisited += self._check(tree)
-                yield tree.page
-        self.number = meta.free_root
-        for number in free_pages(self._file, meta):
-            self._take(number)
+            if tree.page == NO_PAGE:
+                continue
+            if tree.depth > 0:
+                self.checked_from = min(self.checked_from, tree.hi)
+                at = bisect_right(ranges, tree.lo, key=itemgetter(1))
+                if at == len(ranges) or ranges[at][0] >= tree.hi:
+                    continue
+            if self._is_interrupted():
+                return
+            self.number = tree.page
+            unvisited += self._check(tree)
+            yield tree.page
+        if root.hi:  # This was the list of databases, which leads to all keys.
+            self.checked_from = b""
 
     def _take(self, number: int) -> None:
         if not FIRST_DATA_PAGE <= number <= self._meta.last_page or self._is_taken[number]:

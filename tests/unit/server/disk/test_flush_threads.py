@@ -235,3 +235,44 @@ def test_stop_leaves_no_sync_or_flush_in_progress(begin: Begin) -> None:
     assert loop.buffer.begin_sync() is not None or loop.buffer.durable_position == 1
     loop.flush_threads.wake()
     assert not loop.flush_threads._flushing
+
+
+class CheckedEngine(SlowEngine):
+    """An engine whose checks last until they are interrupted or ``may_finish`` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.has_begun, self.may_finish = Event(), Event()
+        self.checks: list[Ranges] = []
+
+    def check_ranges(self, ranges: Ranges, is_interrupted: Callable[[], bool]) -> Ranges:
+        self.checks.append(list(ranges))
+        self.has_begun.set()
+        while not self.may_finish.wait(0.001):
+            if is_interrupted():
+                return ranges
+        return []
+
+
+def test_checks_that_wait_are_merged_into_one(begin: Begin) -> None:
+    engine = CheckedEngine()
+    loop = begin(engine)
+    for number in (*range(100), 150):
+        loop.flush_threads.request_check(bytes([number]), bytes([number + 1]))
+    engine.may_finish.set()
+    loop.run_until(lambda: len(engine.checks) == 2)
+    assert engine.checks == [[(b"\0", b"\1")], [(b"\1", b"\x64"), (b"\x96", b"\x97")]]
+
+
+def test_flush_interrupts_a_check_which_continues_afterwards(begin: Begin) -> None:
+    engine = CheckedEngine()
+    loop = begin(engine)
+    loop.flush_threads.request_check(b"a", b"b")
+    assert engine.has_begun.wait(10)
+    loop.flush_threads.request_check(b"x", b"y")
+    loop.run_iteration(b"1", b"2", b"3")
+    loop.run_until(lambda: loop.buffer.empty)
+    assert engine.get(b"1") is not None
+    engine.may_finish.set()
+    loop.run_until(lambda: len(engine.checks) == 2)
+    assert engine.checks[1] == [(b"a", b"b"), (b"x", b"y")]
