@@ -183,5 +183,10 @@ class Explainer(NamedTuple):
         else:
             self.explanations.add(Explanation(cause, problem, fix, self.caller), follow_ups)
 
+    def add_possible(self, behavior: Behavior, problem: str, fix: str) -> None:
+        """Tell the running trial, if any, that this call's result could be partial."""
+        if self.trial is not None:
+            self.trial.on_possible(Cause(self.caller, behavior), problem, fix)
+
     def on_follow_up(self, follow_up: Hashable) -> None:
         self.explanations.on_follow_up(follow_up, self.caller)

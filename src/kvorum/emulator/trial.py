@@ -52,6 +52,8 @@ class Result(msgspec.Struct):
 
     effects: list[Effect] = []
     prevented: list[Cause] = []
+    # The partial results that a line could get with more data, whether or not it has got any.
+    possible: list[Effect] = []
 
 
 class Trial:
@@ -62,6 +64,7 @@ class Trial:
         # For each cause and problem: the fix, and a function that tells whether it was handled.
         self._effects: dict[Cause, dict[str, tuple[str, Callable[[], bool]]]] = {}
         self._prevented: dict[Cause, None] = {}
+        self._possible: dict[Cause, Effect] = {}
 
     def on_effect(
         self, cause: Cause, problem: str, fix: str, is_handled: Callable[[], bool]
@@ -70,6 +73,9 @@ class Trial:
 
     def on_prevented(self, cause: Cause) -> None:
         self._prevented[cause] = None
+
+    def on_possible(self, cause: Cause, problem: str, fix: str) -> None:
+        self._possible.setdefault(cause, Effect(cause, problem, fix, is_handled=False))
 
     def result(self) -> Result:
         """Return one effect for each cause, which is an unhandled one if there is any."""
@@ -83,4 +89,4 @@ class Trial:
             )
             for cause, all_ in self._effects.items()
         ]
-        return Result(effects, [*self._prevented])
+        return Result(effects, [*self._prevented], [*self._possible.values()])

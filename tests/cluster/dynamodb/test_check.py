@@ -277,6 +277,7 @@ def test_check_proves_the_bugs_and_lists_the_risks_and_other_failures_apart(tmp_
         ("batch_get", "batch-order"): ["test_batch"],
         ("with_flag", "short-pages"): ["test_page[with_flag]"],
     }
+    assert [*by_place(document["unproved"])] == [("any_page", "short-pages")]
     assert names(document["failed_tests_without_findings"]) == ["test_fails_anyway"]
     assert names(document["inconclusive_tests"]) == ["test_flaky"]
     assert failed_tests(output) == {"test_fails_anyway", *BUGS.values()}

@@ -25,11 +25,13 @@ class Batches:
     ) -> list[Part]:
         """Remove the parts that are to stay unprocessed from a call, and return them."""
         parts = items.parts
-        if (
-            items.name not in BATCHES
-            or Behavior.UNPROCESSED_ITEMS not in behaviors
-            or not parts[1:]
-        ):
+        if items.name not in BATCHES or Behavior.UNPROCESSED_ITEMS not in behaviors or not parts:
+            return []
+        member = "UnprocessedItems" if items.is_write else "UnprocessedKeys"
+        fix = f"send {member} again until it is empty"
+        if len(parts) == 1:
+            problem = f"{items.subject} may leave items unprocessed if it has more than one"
+            explainer.add_possible(Behavior.UNPROCESSED_ITEMS, problem, fix)
             return []
         count, kind = 1, (parts[0].table.id, items.name)
         if len(parts) > 2 and kind not in self._retried_twice:
@@ -40,11 +42,10 @@ class Batches:
         # next request, so the first ones would be left out again and again.
         is_reordered = Behavior.BATCH_ORDER in behaviors and explainer.allows(Behavior.BATCH_ORDER)
         withheld = parts[:count] if is_reordered and not items.is_write else parts[-count:]
-        member = "UnprocessedItems" if items.is_write else "UnprocessedKeys"
         explainer.add(
             Behavior.UNPROCESSED_ITEMS,
             f"{items.subject} left some items unprocessed",
-            f"send {member} again until it is empty",
+            fix,
             [unprocessed.follow_up(items, part) for part in withheld],
         )
         return unprocessed.remove(items, withheld)

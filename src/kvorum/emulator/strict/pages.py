@@ -6,6 +6,7 @@ from typing import Final
 from kvorum.dynamodb.hooks import PageView
 from kvorum.dynamodb.items.pagination import position_in
 from kvorum.dynamodb.schema.attribute_values import Item
+from kvorum.dynamodb.schema.request_types import Query, Scan
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_order import PageOrder, PageRead
@@ -22,6 +23,10 @@ from kvorum.protocol.environment import Environment
 
 # The number of items in a short page. AWS's page of 1 MB has room for two items of any size.
 PAGE_ITEMS: Final = 2
+FIX: Final = (
+    "continue until a page has no LastEvaluatedKey (in PartiQL, no NextToken), even after an empty "
+    "page"
+)
 
 
 class Pages:
@@ -61,6 +66,10 @@ class StrictPage(PageView):
         may_be_short = self._is_first or read.storage not in pages.cut_twice
         if Behavior.SHORT_PAGES in behaviors and may_be_short:
             self.items_max = PAGE_ITEMS
+        if Behavior.SHORT_PAGES in behaviors and not _needs_one_page(read):
+            end = "1 MB" if request.limit is None else "its Limit, which applies before the filter"
+            problem = f"{read.subject} returns only one page, which ends at {end}"
+            explainer.add_possible(Behavior.SHORT_PAGES, problem, FIX)
         self._is_before: Callable[[bytes, bytes], bool] = bytes.__gt__ if reverse else bytes.__lt__
         may_be_stale = stale_behavior(index) in behaviors and not request.consistent_read
         self._all_images = pages.stale.images(table, index) if may_be_stale else {}
@@ -140,10 +149,21 @@ class StrictPage(PageView):
         self._explainer.add(
             Behavior.SHORT_PAGES,
             f"{self._read.subject} returned only part of its result, as if the items were large",
-            "continue until a page has no LastEvaluatedKey (in PartiQL, no NextToken), even after "
-            "an empty page",
+            FIX,
             [next_page],
         )
 
     def _position_of(self, item: Item) -> bytes:
         return self._pages.stale.position(self._read.table, self._read.index, item)
+
+
+def _needs_one_page(read: PageRead) -> bool:
+    """Return whether a read names a whole primary key, or has a Limit on the items it returns."""
+    request, (low, high) = read.request, read.bounds
+    if isinstance(request, Query):
+        if read.index is None and (not read.table.schema.ranges or high == low + b"\0"):
+            return True
+        legacy_filter = request.query_filter
+    else:
+        legacy_filter = request.scan_filter if isinstance(request, Scan) else None
+    return request.limit is not None and not (request.filter_expression or legacy_filter)

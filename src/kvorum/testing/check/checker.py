@@ -4,18 +4,23 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
+from traceback import TracebackException, walk_tb
 from typing import Any, Final
 
 import pytest
 
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.trial import Result, Selection
+from kvorum.emulator.trial import Cause, Effect, Result, Selection
 from kvorum.testing.check.hidden_runs import HiddenRun
 from kvorum.testing.check.page_keys import KeyUse, PageKeys
+from kvorum.testing.check.partial_results import Handling, Observation, neglects_in
 from kvorum.testing.check.proof import Knowledge, Proof, Prover, Run, Verdict
+from kvorum.testing.check.report import Failure
 from kvorum.testing.check.summary import CheckOutcome
 from kvorum.testing.dynamodb_plugin import NODE, USES_NODE, WILL_REPEAT
-from kvorum.testing.strict.findings import Finding
+from kvorum.testing.strict.call_sites import PACKAGE_FOLDERS, CallSite, Line
+from kvorum.testing.strict.findings import Finding, Place
 from kvorum.testing.strict.request_labels import RequestLabels
 from kvorum.testing.strict_plugin import (
     LABELS,
@@ -36,7 +41,8 @@ class _Trial:
 
     selection: Selection | None  # None for the plain node.
     result: Result = field(default_factory=Result)
-    key_uses: dict[str, KeyUse] = field(default_factory=dict)
+    key_uses: dict[Cause, KeyUse] = field(default_factory=dict)
+    observations: list[Observation] = field(default_factory=list)
 
 
 class Checker:
@@ -49,6 +55,7 @@ class Checker:
         config.add_cleanup(patch.undo)
         self._page_keys = PageKeys(patch)
         self._trial = _Trial(None)
+        self._passed: list[_Trial] = []  # The trials that the current test has passed.
         self._has_program_calls = False
         self._timeout: Any = None  # The settings of pytest-timeout for the current test, if any.
 
@@ -60,13 +67,21 @@ class Checker:
             return None
         assert isinstance(item, pytest.Function)
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-        self._has_program_calls = False
+        self._has_program_calls, self._passed = False, []
         runs, verdict = self._prove(item, nextitem)
         shown, labels = runs[verdict.shown.number], self._config.stash.get(LABELS, None)
+        neglects = [
+            neglect
+            for trial in self._passed
+            for neglect in neglects_in(trial.result, trial.observations)
+        ]
         outcome: CheckOutcome = {
             "conclusion": verdict.conclusion.value,
-            "bugs": [_finding(one, labels) for one in verdict.proofs if one.is_bug],
-            "risks": [_finding(one, labels) for one in verdict.proofs if not one.is_bug],
+            "bugs": [_proved(one, labels) for one in verdict.proofs if one.is_bug],
+            "risks": [_proved(one, labels) for one in verdict.proofs if not one.is_bug],
+            "unnoticed_bugs": [_finding(one.effect, one.line) for one in neglects if one.is_bug],
+            "unproved": [_finding(one.effect, one.line) for one in neglects if not one.is_bug],
+            "paginating_lines": self._paginating_lines(),
             "has_program_calls": self._has_program_calls,
             "runs": len(runs),
         }
@@ -77,6 +92,14 @@ class Checker:
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
         self._timeout = None
         return True
+
+    def _paginating_lines(self) -> list[Place]:
+        return [
+            (line.file, line.number, cause.behavior.value)
+            for trial in self._passed
+            for cause, line, handling in trial.observations
+            if handling is Handling.HANDLED and cause.behavior is Behavior.SHORT_PAGES
+        ]
 
     def _prove(
         self, item: pytest.Function, next_item: pytest.Item | None
@@ -95,6 +118,8 @@ class Checker:
             run.set_up_and_call()
             has_failed = any(report.failed for report in run.reports)
             is_skipped = not has_failed and run.reports[-1].skipped
+            if not has_failed and not is_skipped:
+                self._passed.append(trial)
             try:
                 selection = plan.send(
                     Run(len(runs), has_failed, is_skipped, trial.result, trial.key_uses)
@@ -121,6 +146,12 @@ class Checker:
         with self._running_trial(item, self._trial.selection):
             yield
 
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+        report = (yield).get_result()
+        if report.failed and call.excinfo is not None:
+            report.kvorum_failure = _failure(call.excinfo.value, self._config.rootpath)
+
     @contextmanager
     def _running_trial(self, item: pytest.Item, selection: Selection) -> Generator[None]:
         node, trial = self._config.stash[NODE], self._trial
@@ -130,7 +161,7 @@ class Checker:
         labels.exempts_tests = True
         labels.sites.add_test_file(item.path)
         labels.name_program_calls()
-        self._page_keys.start(labels.current_site)
+        self._page_keys.start(labels.current_site, partial(_applies, labels))
         case = getattr(item, "instance", None)
         try:
             with pytest.MonkeyPatch.context() as patch:
@@ -139,7 +170,7 @@ class Checker:
                         patch.setattr(case, name, partial(_run_exempt, labels, method))
                 yield
         finally:
-            trial.key_uses = self._page_keys.stop()
+            trial.key_uses, trial.observations = self._page_keys.stop()
             self._has_program_calls |= labels.strict_requests > 0
             trial.result = node.end_trial()
 
@@ -164,9 +195,30 @@ def _run_exempt(
         labels.exempts_all = False
 
 
-def _finding(proof: Proof, labels: RequestLabels | None) -> Finding:
-    effect, behavior = proof.effect, proof.effect.cause.behavior
-    line = proof.line or (labels.lines.get(effect.cause.caller) if labels else None)
+def _applies(labels: RequestLabels, site: CallSite, behavior: Behavior) -> bool:
+    return not labels.exempts_all and behavior not in labels.accepted.behaviors(site.callers)
+
+
+def _failure(error: BaseException, root: Path) -> Failure:
+    """Describe an error, with the innermost line of the project that has led to it."""
+    # Unlike ``str(error)``, this tolerates an error whose ``__str__`` fails.
+    message = str(TracebackException(type(error), error, None)).strip().partition("\n")[0]
+    text = f"{type(error).__name__}: {message}" if message else type(error).__name__
+    for frame, number in reversed([*walk_tb(error.__traceback__)]):
+        path, function = Path(frame.f_code.co_filename), frame.f_code.co_qualname
+        if path.is_relative_to(root) and {*path.parts}.isdisjoint(PACKAGE_FOLDERS):
+            file = path.relative_to(root).as_posix()
+            return {"file": file, "line": number, "function": function, "error": text}
+    return {"file": None, "line": None, "function": None, "error": text}
+
+
+def _proved(proof: Proof, labels: RequestLabels | None) -> Finding:
+    caller = proof.effect.cause.caller
+    return _finding(proof.effect, proof.line or (labels.lines.get(caller) if labels else None))
+
+
+def _finding(effect: Effect, line: Line | None) -> Finding:
+    behavior = effect.cause.behavior
     is_combined = behavior in (Behavior.SHORT_PAGES, Behavior.UNPROCESSED_ITEMS)
     return {
         "file": line.file if line else None,

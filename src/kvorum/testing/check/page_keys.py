@@ -3,8 +3,12 @@
 A function that returns one page together with its ``LastEvaluatedKey`` is correct, although a short
 page may fail its test. The node sees only that no request for the next page came, so this module
 follows the key in the test's process: through the values that functions return, and into encodings.
+
+The unprocessed items of a batch are followed in the same way, and count as its key. A response that
+has no key is followed until the program asks for one (see ``partial_results.py``).
 """
 
+import dis
 import gc
 import sys
 import threading
@@ -14,14 +18,19 @@ from enum import IntEnum
 from functools import wraps
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from itertools import takewhile
+from traceback import walk_stack
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 import pytest
 
+from kvorum.emulator.behaviors import Behavior
+from kvorum.emulator.trial import Cause
 from kvorum.overrides import override
 from kvorum.testing.botocore_requests import has_botocore
+from kvorum.testing.check.partial_results import Handling, Observation
 from kvorum.testing.strict.call_sites import SDKS, CallSite, Line
+from kvorum.testing.strict.call_stacks import PAGINATORS as PAGE_ITERATORS
 
 # The members that have the key in a response, and in the request for the next page.
 MEMBERS: Final = {
@@ -29,8 +38,14 @@ MEMBERS: Final = {
     "Scan": ("LastEvaluatedKey", "ExclusiveStartKey"),
     "ExecuteStatement": ("NextToken", "NextToken"),
 }
+UNPROCESSED: Final = {"BatchGetItem": "UnprocessedKeys", "BatchWriteItem": "UnprocessedItems"}
+FILTERS: Final = ("FilterExpression", "QueryFilter", "ScanFilter")
+# Every response has this member, so it identifies a response without a key, and its copies.
+METADATA: Final = "ResponseMetadata"
 PAGINATORS: Final = (*SDKS, "jmespath", "pynamodb")
-SUSPENDS: Final = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+YIELDS: Final = CO_GENERATOR | CO_ASYNC_GENERATOR
+# A coroutine that waits is at one of these instructions, depending on the version of Python.
+WAITING: Final = (dis.opmap["YIELD_VALUE"], dis.opmap["RESUME"])
 SEARCHED_OBJECTS_MAX: Final = 5000  # Of one returned value, from the outside in.
 
 
@@ -51,17 +66,32 @@ class KeyUse(NamedTuple):
 
 @dataclass(eq=False)
 class _Page:
-    """A page that has a key."""
+    """The response to a Query, Scan, SELECT or batch."""
 
     site: CallSite
+    cause: Cause
     member: str
     is_empty: bool
-    key: Any = None
+    has_key: bool
+    key: Any  # Without a key, the response's metadata.
+    is_observed: bool  # False if the program need not ask for the key.
     is_continued: bool = False
     is_fetched: bool = False  # Whether anything has asked the response for the key.
     is_noticed: bool = False  # Whether the program has.
     is_encoded: bool = False
     returned_by: set[FrameType] = field(default_factory=set)
+    has_left_function: bool = False  # Whether any function has ended without returning the key.
+
+    @property
+    def is_batch(self) -> bool:
+        return self.cause.behavior is Behavior.UNPROCESSED_ITEMS
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the values that further functions return no longer matter."""
+        if not self.has_key:
+            return self.is_fetched or self.has_left_function
+        return self.is_batch and (self.is_encoded or self.has_left_function)
 
     def use(self) -> KeyUse:
         frames = self.site.frames
@@ -73,6 +103,26 @@ class _Page:
         # A program that stops at an empty page mistakes it for the end.
         is_deliberate = self.is_noticed and not self.is_empty and not count
         return KeyUse(Usage.NOTICED if is_deliberate else Usage.DROPPED, frames[count][0])
+
+    def observation(self) -> Observation:
+        usage, line = self.use()
+        # A correct loop may end before it asks for the key, because it has found its item.
+        is_prepared = any(
+            frame is not None and self.member in frame.f_code.co_consts
+            for one, frame in self.site.frames
+            if one == line or frame in self.returned_by
+        )
+        if usage is Usage.HANDED_OVER:
+            handling = Handling.HANDLED
+        elif self.is_batch and self.has_key:
+            # The end of a function in another thread is not seen.
+            is_certain = usage is Usage.DROPPED and self.has_left_function and not is_prepared
+            handling = Handling.DROPPED if is_certain else Handling.NOTICED
+        elif self.is_fetched or self.is_continued or is_prepared:
+            handling = Handling.HANDLED
+        else:
+            handling = Handling.IGNORED
+        return Observation(self.cause, line, handling)
 
 
 class _WatchedDict(dict[str, Any]):
@@ -156,7 +206,9 @@ class PageKeys:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self._patch = patch
         self._find_site: Callable[[], CallSite] | None = None  # None unless started.
+        self._is_checked: Callable[[CallSite, Behavior], bool] = lambda *_: True
         self._pages: list[_Page] = []
+        self._keyless: set[tuple[Line, ...]] = set()  # The stacks of the pages without a key.
         # Its attribute ``pages`` has the pages whose functions are still running in a thread.
         self._thread = threading.local()
         self._has_patched_aiobotocore = False
@@ -165,30 +217,32 @@ class PageKeys:
 
             patch.setattr(BaseClient, "_make_api_call", self._watching(BaseClient._make_api_call))
 
-    def start(self, find_site: Callable[[], CallSite]) -> None:
-        self._find_site = find_site
+    def start(
+        self, find_site: Callable[[], CallSite], is_checked: Callable[[CallSite, Behavior], bool]
+    ) -> None:
+        """``is_checked`` tells whether a behavior applies to the current call."""
+        self._find_site, self._is_checked = find_site, is_checked
         client = getattr(sys.modules.get("aiobotocore.client"), "AioBaseClient", None)
         if client is not None and not self._has_patched_aiobotocore:
             self._has_patched_aiobotocore = True
             watching = self._watching_async(client._make_api_call)
             self._patch.setattr(client, "_make_api_call", watching)
 
-    def stop(self) -> dict[str, KeyUse]:
-        """Return the worst use of a key for each line that has received any."""
+    def stop(self) -> tuple[dict[Cause, KeyUse], list[Observation]]:
+        """Return the worst use of each line's keys, and the distinct handlings of responses."""
         pages, self._pages, self._find_site = self._pages, [], None
         self._follow([])
-        uses = sorted(
-            ((page.use(), page.site.frames[0][0].caller) for page in pages),
-            key=lambda one: one[0].usage,
-        )
-        return {caller: use for use, caller in uses}
+        self._keyless.clear()
+        uses = [(page.cause, page.use()) for page in pages if page.has_key]
+        observations = dict.fromkeys(page.observation() for page in pages if page.is_observed)
+        return dict(sorted(uses, key=lambda one: one[1].usage)), [*observations]
 
     def _watching(self, call: Any) -> Any:
         @wraps(call)
         def watch(client: Any, operation_name: str, api_params: Any) -> Any:
             __tracebackhide__ = True
             request = self._on_request(operation_name, api_params)
-            return self._on_response(operation_name, call(client, operation_name, request))
+            return self._on_response(operation_name, request, call(client, operation_name, request))
 
         return watch
 
@@ -197,7 +251,8 @@ class PageKeys:
         async def watch(client: Any, operation_name: str, api_params: Any) -> Any:
             __tracebackhide__ = True
             request = self._on_request(operation_name, api_params)
-            return self._on_response(operation_name, await call(client, operation_name, request))
+            response = await call(client, operation_name, request)
+            return self._on_response(operation_name, request, response)
 
         return watch
 
@@ -214,18 +269,37 @@ class PageKeys:
                 break
         return request | {member: dict(dict.items(start))} if isinstance(start, _Key) else request
 
-    def _on_response(self, operation: str, response: Any) -> Any:
-        if self._find_site is None or operation not in MEMBERS:
+    def _on_response(self, operation: str, request: dict[str, Any], response: Any) -> Any:
+        member = MEMBERS[operation][0] if operation in MEMBERS else UNPROCESSED.get(operation)
+        if self._find_site is None or member is None or METADATA not in response:
             return response
-        member = MEMBERS[operation][0]
-        if member not in response or not (site := self._find_site()).frames:
+        if not (site := self._find_site()).frames:
             return response
-        page = _Page(site, member, is_empty=response.get("Items") == [], key=response[member])
-        if isinstance(page.key, dict):
-            page.key = _Key(page.key)
-            page.key.page = page
-        watched = _Response(response | {member: page.key})
+        behavior = Behavior.SHORT_PAGES if operation in MEMBERS else Behavior.UNPROCESSED_ITEMS
+        # The node knows the Limit too, but cannot tell apart the callers of a shared function.
+        is_limited = "Limit" in request and not any(map(request.get, FILTERS))
+        is_observed = not is_limited and self._is_checked(site, behavior) and not _is_paginated()
+        key = response.get(member)
+        if not key:
+            # Following slows the program down, so one response stands for all of its stack.
+            stack = tuple(line for line, _ in site.frames)
+            if not is_observed or stack in self._keyless:
+                return response
+            self._keyless.add(stack)
+        page = _Page(
+            site,
+            Cause(site.frames[0][0].caller, behavior),
+            member,
+            is_empty=response.get("Items") == [],
+            has_key=bool(key),
+            key=key or response[METADATA],
+            is_observed=is_observed,
+        )
+        watched = _Response(response)
         watched.page = page
+        if key and isinstance(key, dict):
+            watched[member] = page.key = _Key(key)
+            page.key.page = page
         self._pages.append(page)
         self._follow([*self._followed, page])
         return watched
@@ -251,19 +325,30 @@ class PageKeys:
         if event != "return":
             return
         for page in self._followed:
-            if any(frame is one for _, one in page.site.frames):
+            is_over = page.is_settled or self._find_site is None
+            if not is_over and any(frame is one for _, one in page.site.frames):
+                code = frame.f_code
+                if code.co_flags & CO_COROUTINE and code.co_code[frame.f_lasti] in WAITING:
+                    continue
                 # An object may also keep the key, for a later call that gets the next page.
                 owner = frame.f_locals.get("self") if page.is_noticed else None
                 if _contains([value, owner], page):
                     page.returned_by.add(frame)
-                is_last = frame is page.site.frames[-1][1] and not frame.f_code.co_flags & SUSPENDS
-                if is_last or self._find_site is None:
-                    self._follow([one for one in self._followed if one is not page])
+                elif not code.co_flags & YIELDS:
+                    page.has_left_function = True
+                is_over = frame is page.site.frames[-1][1] and not code.co_flags & YIELDS
+            if is_over:
+                self._follow([one for one in self._followed if one is not page])
+
+
+def _is_paginated() -> bool:
+    """Return whether a paginator has made the current call. Its user may stop at any page."""
+    return any(frame.f_globals.get("__name__") in PAGE_ITERATORS for frame, _ in walk_stack(None))
 
 
 def _contains(values: list[Any], page: _Page) -> bool:
     """Return whether any value leads to a page's key, or has the whole response as JSON."""
-    seen, name = set[int](), f'"{page.member}"'
+    seen, name = set[int](), f'"{page.member if page.has_key else METADATA}"'
     for value in values:  # The list grows during the loop.
         kind = type(value)  # Unlike ``isinstance``, this runs no code of a proxy or mock.
         if value is page.key:

@@ -36,7 +36,7 @@ class Run(NamedTuple):
     has_failed: bool
     is_skipped: bool
     trial: Result  # Empty for a run on the plain node.
-    key_uses: dict[str, KeyUse]  # By the caller that has received a page's key.
+    key_uses: dict[Cause, KeyUse]  # For the partial results.
 
     def effect_of(self, cause: Cause) -> Effect | None:
         return next((effect for effect in self.trial.effects if effect.cause == cause), None)
@@ -216,9 +216,11 @@ def _proof_in(run: Run, cause: Cause) -> Proof | None:
     effect = run.effect_of(cause)
     if effect is None or not run.has_failed:
         return None
-    use = run.key_uses.get(cause.caller) if cause.behavior is Behavior.SHORT_PAGES else None
+    use = run.key_uses.get(cause)
     if use is None:
         return Proof(effect, run, not _is_risk(cause), None)
+    if cause.behavior is Behavior.UNPROCESSED_ITEMS:
+        return Proof(effect, run, True, use.line)
     if use.usage is Usage.HANDED_OVER:
         return None
     return Proof(effect, run, use.usage is not Usage.NOTICED, use.line)

@@ -4,24 +4,29 @@ The process that runs a test attaches a ``CheckOutcome`` to the test's first rep
 also reaches the controller of pytest-xdist.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Any, Final, TypedDict
 
 import pytest
 
 from kvorum.testing.check.proof import Conclusion
+from kvorum.testing.check.report import (
+    Failure,
+    failure_lines,
+    finding_lines,
+    grouped,
+    names_of_tests,
+    title_of,
+)
 from kvorum.testing.strict.findings import (
-    SHOWN_MAX,
     Finding,
     FindingList,
+    Place,
     counted,
-    description_of,
     how_to_accept,
-    place_of,
     write_document,
 )
 
-TESTS_SHOWN_MAX: Final = 5
 NOTHING_CHECKED: Final = (
     "The check saw no DynamoDB call of the program through boto3. Calls that come directly from "
     "tests or fixtures are exempt. If your program is in a test file or folder, use "
@@ -35,6 +40,11 @@ class CheckOutcome(TypedDict):
     conclusion: str  # The value of a ``Conclusion``.
     bugs: list[Finding]
     risks: list[Finding]
+    # The findings from runs that have passed (see ``partial_results.py``).
+    unnoticed_bugs: list[Finding]
+    unproved: list[Finding]
+    # The lines that have asked for the next page. That clears them of another test's suspicion.
+    paginating_lines: list[Place]
     has_program_calls: bool
     runs: int
 
@@ -45,8 +55,9 @@ class Summary:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._outcomes: dict[str, CheckOutcome] = {}  # By test.
-        self._failed: set[str] = set()
+        self._failed: dict[str, Failure] = {}  # The first failure of each test.
         self._failed_in_strict_mode: set[str] = set()  # Those that are marked as fully strict.
+        self._has_failed_the_run = False
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if outcome := getattr(report, "kvorum_check_outcome", None):
@@ -55,60 +66,61 @@ class Summary:
             is_marked = report.nodeid not in self._outcomes and hasattr(
                 report, "kvorum_strict_outcome"
             )
-            (self._failed_in_strict_mode if is_marked else self._failed).add(report.nodeid)
+            if is_marked:
+                self._failed_in_strict_mode.add(report.nodeid)
+            else:
+                self._failed.setdefault(report.nodeid, _failure_in(report))
 
-    def pytest_sessionfinish(self) -> None:
-        name = self._config.getoption("--kvorum-findings")
-        if name and not hasattr(self._config, "workerinput"):  # Workers of xdist have that.
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        if hasattr(self._config, "workerinput"):  # Workers of xdist have that.
+            return
+        if name := self._config.getoption("--kvorum-findings"):
             write_document(self._config.invocation_params.dir / name, self._document())
+        has_bugs = any(outcome["unnoticed_bugs"] for outcome in self._outcomes.values())
+        if has_bugs and session.exitstatus == pytest.ExitCode.OK:
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+            self._has_failed_the_run = True
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         if self._outcomes:
             document = self._document()
-            bugs, risks = len(document["findings"]), len(document["risks"])
-            title = f"kvorum check: {counted(bugs, 'bug')}, {counted(risks, 'risk')}"
-            terminalreporter.section(title, red=bugs > 0)
+            terminalreporter.section(title_of(document), red=bool(document["findings"]))
             for line in self._lines(document):
                 terminalreporter.line(line)
 
     def _document(self) -> dict[str, Any]:
-        bugs, risks = FindingList(), FindingList()
+        bugs, risks, unproved = FindingList(), FindingList(), FindingList()
+        paginating = set[Place]()
         explained, inconclusive = set[str](), self._failed_in_strict_mode.copy()
         fails_on_risks = self._config.getoption("--kvorum-fail-on-risks")
         for test, outcome in sorted(self._outcomes.items()):
             bugs.add(test, outcome["bugs"])
             risks.add(test, outcome["risks"])
+            bugs.add(None, outcome["unnoticed_bugs"])
+            unproved.add(None, outcome["unproved"])
+            paginating.update(outcome["paginating_lines"])
             if outcome["bugs"] or (outcome["risks"] and fails_on_risks):
                 explained.add(test)
             if outcome["conclusion"] == Conclusion.INCONCLUSIVE:
                 inconclusive.add(test)
+        failed = {test: one for test, one in self._failed.items() if test not in explained}
         return {
             "findings": bugs.documents(),
             # How many tests prove a risk depends on their order, so that must not rank the risks.
             "risks": risks.documents(by_place=True, without=bugs.places),
-            "failed_tests_without_findings": sorted(self._failed - explained),
+            "unproved": unproved.documents(without=[*bugs.places, *risks.places, *paginating]),
+            "failed_tests_without_findings": sorted(failed),
+            "errors": grouped(failed.items()),
             "inconclusive_tests": sorted(inconclusive),
         }
 
     def _lines(self, document: dict[str, Any]) -> Iterator[str]:
-        bugs, risks = document["findings"], document["risks"]
-        if bugs:
-            yield "Bugs, which go wrong within one call of the program:"
-        for bug in bugs[:SHOWN_MAX]:
-            yield from description_of(bug)
-        if risks:
-            effect = (
-                "" if self._config.getoption("--kvorum-fail-on-risks") else " They fail no test."
-            )
-            yield f"Risks, which depend on how the program is called.{effect}"
-        for risk in risks[:SHOWN_MAX]:
-            yield f"{place_of(risk)}: [{risk['behavior']}] {risk['problem']}"
-            yield f"    Fix: {risk['fix']}"
-        if bugs[SHOWN_MAX:] or risks[SHOWN_MAX:]:
-            yield "To list all of them, add --kvorum-findings FILE."
-        yield from how_to_accept([*bugs, *risks])
-        yield from _tests(document["failed_tests_without_findings"], "failed on the plain node too")
-        yield from _tests(
+        findings = [*document["findings"], *document["risks"], *document["unproved"]]
+        fails_on_risks = self._config.getoption("--kvorum-fail-on-risks")
+        yield from finding_lines(document, fails_on_risks, "--kvorum-findings FILE")
+        yield from how_to_accept(findings)
+        yield from failure_lines(document["errors"])
+        yield from names_of_tests(
             document["inconclusive_tests"],
             "failed in strict mode, but not repeatably because of one behavior at one line",
         )
@@ -117,13 +129,14 @@ class Summary:
             runs = counted(sum(one["runs"] for one in checked), "run")
             tests = counted(len(checked), "test")
             yield f"Checked the program's DynamoDB calls in {tests}, with {runs}."
-        elif not bugs and not risks:
+        elif not findings and not document["errors"]:
             yield NOTHING_CHECKED
+        if self._has_failed_the_run:
+            yield "The run fails because of its bugs, although no test has failed."
 
 
-def _tests(tests: Collection[str], what: str) -> Iterator[str]:
-    if tests:
-        yield f"{counted(len(tests), 'test')} {what}:"
-        yield from (f"    {test}" for test in [*tests][:TESTS_SHOWN_MAX])
-        if len(tests) > TESTS_SHOWN_MAX:
-            yield f"    and {len(tests) - TESTS_SHOWN_MAX} more"
+def _failure_in(report: pytest.TestReport) -> Failure:
+    """Return the error of a failed report. A test can also fail without an exception."""
+    text = report.longreprtext.strip().partition("\n")[0]
+    unknown: Failure = {"file": None, "line": None, "function": None, "error": text}
+    return getattr(report, "kvorum_failure", unknown)

@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from types import FrameType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-import pytest
+if TYPE_CHECKING:  # The findings and their report must be usable without pytest.
+    import pytest
 
 # The modules whose class PageIterator sends its requests only when it is iterated. A program may
 # return such an iterator to its test.
@@ -41,7 +42,7 @@ Stack = tuple[Frame, ...]  # The innermost frame is first.
 class CallStacks:
     """The origins of threads, tasks and lazy iterators."""
 
-    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+    def __init__(self, patch: "pytest.MonkeyPatch") -> None:
         self._patch = patch
         self._patched: set[type] = set()
         self._origins = WeakKeyDictionary[object, Stack]()

@@ -39,10 +39,13 @@ class FindingList:
     def __init__(self) -> None:
         self._findings: dict[Place, tuple[Finding, set[str]]] = {}
 
-    def add(self, test: str, findings: Iterable[Finding]) -> None:
+    def add(self, test: str | None, findings: Iterable[Finding]) -> None:
+        """``test`` is None for findings that have made no test fail."""
         for one in findings:
             key = one["file"] or one["problem"], one["line"] or 0, one["behavior"]
-            self._findings.setdefault(key, (one, set()))[1].add(test)
+            tests = self._findings.setdefault(key, (one, set()))[1]
+            if test is not None:
+                tests.add(test)
 
     @property
     def places(self) -> list[Place]:
@@ -117,7 +120,8 @@ def place_of(finding: dict[str, Any]) -> str:
 
 
 def description_of(finding: dict[str, Any]) -> Iterator[str]:
-    tests = counted(len(finding["failed_tests"]), "failed test")
+    failed = finding["failed_tests"]
+    tests = counted(len(failed), "failed test") if failed else "no test notices it"
     yield f"{place_of(finding)}: [{finding['behavior']}] {tests}"
     yield f"    {finding['problem']}"
     yield f"    Fix: {finding['fix']}"
