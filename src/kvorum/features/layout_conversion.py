@@ -29,7 +29,7 @@ from kvorum.protocol.feature import Feature
 from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.identity import FORMAT_WITH_LAYOUT
-from kvorum.storage.layout import ConversionStep
+from kvorum.storage.layout import STEP_BYTES, ConversionStep
 from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT, Layout
 from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.wire.codec import encode
@@ -69,7 +69,13 @@ class _Steps(Task):
         if core.refills.has_damaged_files:
             return "its files are damaged"
         if core.space.is_full:
-            return "its disk is full"
+            return "its disk is full; delete data or enlarge the disk"
+        if core.space.is_low and core.space.meter.compaction_reserve and self.has_rows_to_move:
+            # Moved rows keep their space until a compaction, which the shortage starts.
+            return (
+                "its disk is nearly full; unless a compaction frees enough space, delete data or "
+                "enlarge the disk"
+            )
         has_fault = core.conditions.has(Condition.STORAGE_FAULT)
         return "its storage accepts no writes" if has_fault else ""
 
@@ -77,6 +83,7 @@ class _Steps(Task):
     def work_for(self, allowance: int) -> int:
         store = self._core.store
         buffer = store.buffer
+        self._core.space.refresh()
         if buffer.conversion_step is not None or not self.is_converting or self.obstacle:
             return 0
         if buffer.has_table_drops:
@@ -100,6 +107,7 @@ class _Steps(Task):
         step, core.store.buffer.conversion_step = core.store.buffer.conversion_step, None
         assert step is not None
         core.background.charge(step.cpu_us or step.moved * RECORD_MOVED)
+        core.space.meter.converted_bytes += STEP_BYTES if step.moved else 0
         if step.error:
             self.error = step.error  # The next probe interval repeats the step.
         else:

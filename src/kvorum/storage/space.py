@@ -13,6 +13,7 @@ gets the free space that its compactions need, and then an equal part of the res
 fill up together, however their data is distributed, and accept as much data as a single store.
 """
 
+from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
 from struct import Struct
@@ -36,6 +37,9 @@ STEP_DIVISOR: Final = 16
 FLUSH_SPACE_FACTOR: Final = 3
 # A flush is at most this fraction of the capacity, so that it fits into half of the ballast.
 FLUSH_DIVISOR: Final = 128
+# The space of the files that a compaction has removed counts as free for this many measurements,
+# because a file system takes a while to return it.
+RETURN_MEASUREMENTS: Final = 4
 
 _peak_format: Final = Struct("<QQ")
 
@@ -87,10 +91,15 @@ class SpaceMeter:
         self.reserve = 0  # It stays 0 for as long as nothing could be measured.
         self.compaction_reserve = 0  # Space for the engine's compactions, which is not room.
         self.has_shrunk_buffer = False
+        # The bytes that conversions have written to the engine, past the write buffer.
+        self.converted_bytes = 0
+        self._converted_when_read = 0
         self._engine = EngineStats(0, 0, 0)
         self._used_before_flush = 0  # The size of the engine soon after the last flush.
         self._flushed_segments = -1  # Their number when ``_engine`` was read.
         self._data_when_read = 0  # The size of the records at that time.
+        # The size of the engine's files and the free space, at the last reads of ``_engine``.
+        self._readings: deque[tuple[int, int]] = deque(maxlen=RETURN_MEASUREMENTS)
         self._measured_bytes = 0
         self._measured_segment = 0
         # The sizes of the engine and of its records when space was shortest.
@@ -103,11 +112,11 @@ class SpaceMeter:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the write buffer has changed so much that the level may have changed."""
+        """Whether so much has been written or flushed that the level may have changed."""
         log = self._buffer.log
         if log is None or not self.reserve:
             return False
-        change = self._buffer.bytes - self._measured_bytes
+        change = self._buffer.bytes + self.converted_bytes - self._measured_bytes
         return (
             log.number != self._measured_segment or not 0 <= change < self.reserve // STEP_DIVISOR
         )
@@ -147,7 +156,8 @@ class SpaceMeter:
         buffer, log = self._buffer, self._buffer.log
         if log is None:
             return
-        self._measured_bytes, self._measured_segment = buffer.bytes, log.number
+        self._measured_bytes = buffer.bytes + self.converted_bytes
+        self._measured_segment = log.number
         free = self._free_space()
         if free is None:
             return
@@ -156,16 +166,29 @@ class SpaceMeter:
         # The statistics of some engines are expensive, so old ones may show that space is ample.
         # Their temporary files may be gone by now, and would then also count as free space.
         is_in_doubt = self.room - self._engine.temporary_bytes < self._ample_room
-        if level != SpaceLevel.AMPLE or is_in_doubt or flushed_segments != self._flushed_segments:
+        if (
+            level != SpaceLevel.AMPLE
+            or is_in_doubt
+            or flushed_segments != self._flushed_segments
+            or self.converted_bytes != self._converted_when_read
+        ):
+            self._converted_when_read = self.converted_bytes
             self._read_engine(self._share_of(free) + log.size_on_disk(), data_bytes)
             if flushed_segments != self._flushed_segments:
                 self._flushed_segments = flushed_segments
                 self._used_before_flush = self._engine.used_bytes
-            level = self._assess(log, free, data_bytes)
+            level = self._assess(log, self._with_removed_files(free), data_bytes)
         self.level = level
         self._update_peak(data_bytes)
         self._fit_buffer(self._share_of(free) + log.size_on_disk() - log.retention.size)
         log.retention.reserved_bytes = self.reserved_on_disk
+
+    def _with_removed_files(self, free: int) -> int:
+        """Return the free space that will remain when the file system has finished its removals."""
+        files = self.usage.files
+        expected = [was_free + had - files for had, was_free in self._readings if had > files]
+        self._readings.append((files, free))
+        return max([free, *expected]) if self.compaction_reserve else free
 
     def _assess(self, log: WriteAheadLog, free: int, data_bytes: int | None) -> SpaceLevel:
         engine, log_bytes = self._engine, log.size_on_disk()

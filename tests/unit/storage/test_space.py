@@ -15,7 +15,7 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineStats
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain
-from kvorum.storage.space import SpaceMeter
+from kvorum.storage.space import RETURN_MEASUREMENTS, SpaceMeter
 from tests.support.fakes.stores import store_on
 
 MB = 1 << 20
@@ -122,8 +122,16 @@ def test_output_of_a_finished_compaction_does_not_count_as_room():
     assert volume.level(4000, 2000, compaction=4000, temporary=4000) == "AMPLE"
     # The compaction ends, and another program takes some of the space. No flush follows.
     volume.sizes, volume.free = volume.sizes._replace(temporary_bytes=0), 4200 * MB
-    volume.meter.measure(None)
+    for _ in range(RETURN_MEASUREMENTS + 1):
+        volume.meter.measure(None)
     assert volume.meter.level.name == "FULL"
+
+
+def test_disk_is_not_full_while_the_file_system_removes_the_input_of_a_compaction():
+    volume = Volume()
+    assert volume.level(4500, 2500, compaction=4500, temporary=3000) == "LOW"
+    levels = [volume.level(3000, free, compaction=3000) for free in (2500, 3000, 7000)]
+    assert levels == ["AMPLE"] * 3
 
 
 @pytest.mark.parametrize("free", [200, 10])
@@ -152,6 +160,22 @@ def test_shortage_causes_one_compaction_and_another_after_a_small_removal():
         reclaimer.check(data * MB, volume.meter)
         assert drain(volume.buffer)
     assert requests == [4900, 4800]
+
+
+def test_conversion_is_measured_without_a_flush_and_each_of_its_pauses_causes_a_compaction():
+    volume, requests = Volume(), []
+    assert volume.level(3000, 7000, compaction=3000) == "AMPLE"
+    volume.sizes, volume.free = EngineStats(0, 4500 * MB, 0, 0, 4500 * MB), 5500 * MB
+    volume.meter.converted_bytes += 1500 * MB
+    assert volume.meter.is_outdated
+    volume.meter.measure(None)
+    assert volume.meter.level.name == "LOW"
+    reclaimer = SpaceReclaimer(volume.buffer, lambda: requests.append(second))
+    for second in range(10):
+        volume.meter.converted_bytes += MB * (second == 5)
+        reclaimer.check(3000 * MB, volume.meter)
+        assert drain(volume.buffer)
+    assert requests == [1, 6]
 
 
 def test_compaction_that_lacked_space_is_requested_again_at_growing_intervals():

@@ -36,6 +36,7 @@ class SpaceReclaimer:
         self._unsettled_checks = 0
         self._postponed_checks = 0
         self._compacted_at = SpaceLevel.AMPLE
+        self._converted_bytes = 0
         self._segment = -1  # The WAL's segment at the last check. Each flush begins a new one.
         self._compact_after_segment: int | None = None
 
@@ -87,9 +88,13 @@ class SpaceReclaimer:
         return checks.bit_count() == 1 or checks % RETRY_CHECKS_MAX == 0
 
     def _has_grown(self, shortage: SpaceMeter) -> bool:
-        """Return whether the shortage is new or worse. Overwritten values may be its only cause."""
+        """Return whether the shortage is new or worse. Overwritten values may be its only cause.
+
+        A conversion can use up the gain of a compaction between two checks, and then waits again.
+        """
         before, self._compacted_at = self._compacted_at, shortage.level
-        return shortage.level > before
+        converted, self._converted_bytes = self._converted_bytes, shortage.converted_bytes
+        return shortage.level > before or shortage.converted_bytes > converted
 
     def _is_compaction_due(self, data_bytes: int, gain_min: int) -> bool:
         peak = self._peak_since_compaction = max(self._peak_since_compaction, data_bytes)
