@@ -6,7 +6,9 @@ from random import Random
 import pytest
 
 from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.server.disk.engine_registry import open_engine
+from kvorum.storage import leaf_tables, table_discovery
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import MemtableFlush, drain
 from kvorum.storage.key_ranges import limited
@@ -81,9 +83,16 @@ class LayoutAgainstDict:
         self.buffer.drop_range(*bounds[at : at + 2])
         self.forget(*bounds[at : at + 2])
 
+    def drop_leaves(self):
+        lo, hi = self.leaf_bounds()
+        self.buffer.drop_range(lo, hi)
+        self.forget(lo, hi)
+
     def drop_table(self):
-        if self.is_by_table and not self.buffer.layout.placement.has_ring_rows:
+        if self.is_by_table and self.buffer.layout.is_converted(True):
             table, (lo, hi) = self.random.choice(self.tables), self.record_bounds(2)
+            if self.random.random() < 0.3:
+                lo, hi = SPACE_RECORDS, SPACE_HINTS
             self.buffer.drop_table_range(table, lo, hi)
             self.forget(lo, hi, table)
 
@@ -100,6 +109,9 @@ class LayoutAgainstDict:
         elif not buffer.has_table_drops:
             self.is_by_table ^= self.random.random() < 0.03
             buffer.layout.convert(self.is_by_table, self.random.choice((1, 7, 40)))
+            if self.random.random() < 0.02:  # A whole conversion can pass between two reads.
+                while not buffer.layout.is_converted(self.is_by_table):
+                    buffer.layout.convert(self.is_by_table, 100)
 
     def advance_flush(self):
         if self.flush is None and self.buffer.freeze():
@@ -123,8 +135,20 @@ class LayoutAgainstDict:
         limit, most = self.random.choice((1, 3, 50, 1000)), self.random.choice((0, 500, 1 << 20))
         self.check_scan(*self.random.choice((self.bounds(), (b"", b"\xff"))), limit, most)
         self.check_runs(limit, most)
+        self.check_leaves()
         if isinstance(self.engine, BusyEngine):
             self.engine.other_thread = None
+
+    def leaf_bounds(self):
+        """Return a range that is so short that only the tables with rows in it are consulted."""
+        leaf = leaf_of(SPACE_RECORDS + self.random.choice(self.positions))
+        return leaf_start(leaf), leaf_start(leaf + self.random.choice((1, 64, 2000)))
+
+    def check_leaves(self):
+        lo, hi = self.leaf_bounds()
+        self.check_scan(lo, hi, self.random.choice((2, 1000)), 1 << 20)
+        if self.random.random() < 0.02:
+            self.buffer.layout.distrust(lo, hi)
 
     def check_scan(self, lo, hi, limit, most):
         reverse = self.random.random() < 0.2
@@ -151,13 +175,13 @@ class LayoutAgainstDict:
 
     def run(self, steps):
         actions = [self.put, self.delete, self.drop, self.drop_table, self.advance_flush]
-        actions += [self.reopen, self.read]
+        actions += [self.reopen, self.read, self.drop_leaves]
         with lowered({FLUSH_CHUNK_RECORDS.name: 5}):
-            for action in self.random.choices(actions, (12, 4, 1, 3, 10, 1, 12), k=steps):
+            for action in self.random.choices(actions, (12, 4, 1, 3, 10, 1, 12, 2), k=steps):
                 action()
         self.reopen()
-        while self.buffer.layout.convert(self.is_by_table, 100):
-            pass
+        while not self.buffer.layout.is_converted(self.is_by_table):
+            self.buffer.layout.convert(self.is_by_table, self.random.choice((2, 100)))
         source = SPACE_RECORDS if self.is_by_table else SPACE_BY_TABLE
         stored = [key for key, _ in self.engine.scan(b"", b"\xff", 10_000)]
         assert len(stored) == len(self.expected)
@@ -170,6 +194,22 @@ class LayoutAgainstDict:
 def test_store_equals_a_dict_while_it_is_converted_back_and_forth(batch):
     for seed in range(6):
         LayoutAgainstDict(f"{first_seed()}/{batch}/{seed}", BusyEngine()).run(150)
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize(
+    ("module", "limit", "value"),
+    [
+        (leaf_tables, "SMALL_TABLE_LEAVES_MAX", 4),
+        (leaf_tables, "INDEXED_LEAVES_MAX", 30),
+        (table_discovery, "CHUNK_ROWS", 2),
+        (table_discovery, "READ_BYTES_MAX", 2000),
+    ],
+)
+def test_store_equals_a_dict_while_small_tables_become_large(module, limit, value, monkeypatch):
+    monkeypatch.setattr(module, limit, value)
+    for seed in range(3):
+        LayoutAgainstDict(f"{first_seed()}/{limit}/{seed}", BusyEngine()).run(120)
 
 
 @pytest.mark.long

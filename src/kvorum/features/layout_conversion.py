@@ -49,10 +49,8 @@ class _Steps(Task):
     @property
     def has_rows_to_move(self) -> bool:
         store = self._core.store
-        placement = store.buffer.layout.placement
         return (
-            placement.is_mixed
-            or placement.is_by_table != (store.identity.layout is Layout.TABLE)
+            not store.buffer.layout.is_converted(store.identity.layout is Layout.TABLE)
             or store.buffer.conversion_step is not None
         )
 

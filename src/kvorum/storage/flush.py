@@ -13,7 +13,7 @@ from typing import Final
 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_FLUSHED, SPACE_GENERATIONS, SPACE_HINTS, SPACE_RECORDS
-from kvorum.storage.engine import Engine
+from kvorum.storage.engine import Engine, Ranges
 from kvorum.storage.layout import RecordLayout
 from kvorum.storage.stored_keys import table_bound
 from kvorum.storage.write_buffer import (
@@ -45,14 +45,21 @@ class MemtableFlush:
         self._frozen = frozen
         self._entries = frozen.entries
         self._summary = frozen.summary
-        # The stored ranges of each drop, with the table id if the drop is confined to a table.
-        self._drops = [(b"", layout.stored_ranges(lo, hi)) for lo, hi in frozen.drops]
-        for table, ranges in frozen.table_drops.items():
-            stored = [(table_bound(table, lo), table_bound(table, hi)) for lo, hi in ranges]
-            self._drops.append((table, stored))
+        # The stored ranges of each drop, with the tables that it may leave without rows.
+        self._drops: list[tuple[list[bytes], Ranges]] = [
+            ([], layout.stored_ranges(lo, hi)) for lo, hi in frozen.drops
+        ]
+        if tables := sorted(frozen.table_drops):
+            # The tables share their commits, each of which waits for the disk.
+            stored = [
+                (table_bound(table, lo), table_bound(table, hi))
+                for table in tables
+                for lo, hi in frozen.table_drops[table]
+            ]
+            self._drops.append((tables, stored))
         # Flush the keys in sorted order, because page-based engines write sorted keys faster.
         self._keys: Iterator[bytes] = iter(frozen.order)
-        if layout.placement.is_by_table:
+        if layout.is_by_table:
             self._keys = _grouped_by_table(self._keys)
         # Reap generations come last. If the WAL is lost in mid-flush, a generation must not claim
         # that the engine is free of the deleted values that a reap round has removed.
@@ -135,13 +142,13 @@ class MemtableFlush:
 
     def _step_drop(self) -> None:
         """Remove one chunk of rows from the engine, for the first of the remaining drops."""
-        table, ranges = self._drops[0]
+        tables, ranges = self._drops[0]
         # Adjacent records share their pages, so these chunks need not shrink on a slow disk.
         ranges = self._layout.drop_chunk(ranges, FLUSH_CHUNK_RECORDS.value)
         if ranges:
-            self._drops[0] = (table, ranges)
+            self._drops[0] = (tables, ranges)
             return
-        if table:
+        for table in tables:
             self._layout.forget_if_empty(table)
         del self._drops[0]
 

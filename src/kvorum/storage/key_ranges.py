@@ -18,6 +18,12 @@ def has_range(ranges: Ranges, lo: bytes, hi: bytes) -> bool:
     return at > 0 and hi <= ranges[at - 1][1]
 
 
+def overlaps(ranges: Ranges, lo: bytes, hi: bytes) -> bool:
+    """Return whether one of the ranges contains a key with ``lo <= key < hi``."""
+    at = bisect_left(ranges, (hi, b""))
+    return at > 0 and lo < ranges[at - 1][1]
+
+
 def add_range(ranges: Ranges, lo: bytes, hi: bytes) -> None:
     """Add a range, keeping the list sorted and disjoint so that reads can bisect it.
 

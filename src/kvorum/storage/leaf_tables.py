@@ -1,87 +1,114 @@
-"""Remembers which tables may have rows in each Merkle leaf, for stores with the table layout.
+"""Knows in which Merkle leaves each small table has rows, for stores with the table layout.
 
-Reading a leaf takes a seek in each table, although most leaves have rows of only a few tables. Each
-leaf therefore has a bit mask, in which several tables can share a bit. Commits set bits, and
-nothing clears them. The masks are not stored, so after a start a mask is used only once the leaf
-has been read from all tables.
+Reading a range in ring order takes a seek in each large table, but only in those small tables that
+have rows there. The index is not stored. A start reads the small tables (``table_discovery.py``),
+and each commit adds its leaves beforehand. Deleting a row removes nothing, so the index may name
+too many tables, but never too few. A table that reaches too many leaves is large from then on.
+
+Only the committing thread changes the tables, and any thread may look them up.
 """
 
-from threading import Lock
+from array import array
 from typing import Final
 
-from librt.vecs import vec
-from mypy_extensions import i64
-
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET, position_prefix_16
-from kvorum.model.merkle import LEAVES, leaf_start, leaves_between
-from kvorum.storage.engine import Rows
+from kvorum.model.merkle import leaf_start, leaves_between
+from kvorum.storage.engine import Ranges, Rows
+from kvorum.storage.key_ranges import add_range, overlaps
 
-BITS: Final = 62
-# A longer range probably has rows of most tables, so its masks are not worth combining.
-COMBINED_LEAVES_MAX: Final = 256
+SMALL_TABLE_LEAVES_MAX: Final = 1024
+# The limit on the leaves of all small tables together. Each takes about ten bytes of memory.
+INDEXED_LEAVES_MAX: Final = 1 << 20
+# A longer range probably has rows of most tables, so its leaves are not worth combining.
+COMBINED_LEAVES_MAX: Final = 2048
+
+
+class _SmallTable:
+    def __init__(self, table: bytes) -> None:
+        self.id = table  # All entries of the table share this object.
+        self.leaves: array[int] = array("H")
 
 
 class LeafTables:
-    """The masks of one store. Any thread may use them."""
+    """The tables of each leaf of one store."""
 
-    def __init__(self, is_empty: bool) -> None:
-        """``is_empty`` says that the engine has no rows under table keys."""
-        self._masks = vec[i64]([0] * LEAVES)
-        self._is_known = bytearray([is_empty]) * LEAVES
-        self._bits: dict[bytes, int] = {}  # The number of each table's bit.
-        self._tables: list[list[bytes]] = [[] for _ in range(BITS)]  # The tables of each bit.
-        self._lock = Lock()
+    def __init__(self) -> None:
+        self.large: frozenset[bytes] = frozenset()
+        self._small: dict[bytes, _SmallTable] = {}
+        self._by_leaf: dict[int, tuple[bytes, ...]] = {}
+        self._indexed_leaves = 0
+        self._distrusted: Ranges = []
+
+    @property
+    def table_count(self) -> int:
+        return len(self.large) + len(self._small)
 
     def add(self, rows: Rows) -> None:
         """Take note of records, before they are committed under their table keys."""
-        with self._lock:
-            table = b""
-            mask: i64 = 0
-            for key, _ in rows:
-                named = key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET]
-                if named != table:
-                    table, mask = named, 1 << self._bit_of(named)
-                self._masks[position_prefix_16(key)] |= mask
+        for key, _ in rows:
+            table = key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET]
+            if table not in self.large:
+                self._add_leaf(table, position_prefix_16(key))
 
-    def _bit_of(self, table: bytes) -> int:
-        bit = self._bits.get(table, -1)
-        if bit < 0:
-            bit = self._bits[table] = len(self._bits) % BITS
-            self._tables[bit].append(table)
-        return bit
+    def _add_leaf(self, table: bytes, leaf: int) -> None:
+        known = self._by_leaf.get(leaf, ())
+        if table in known:
+            return
+        small = self._small.get(table)
+        if small is None:
+            small = self._small[table] = _SmallTable(table)
+        is_full = self._indexed_leaves >= INDEXED_LEAVES_MAX
+        if is_full or len(small.leaves) >= SMALL_TABLE_LEAVES_MAX:
+            self.add_large(table)
+        else:
+            self._by_leaf[leaf] = (*known, small.id)
+            self._indexed_leaves += 1
+            small.leaves.append(leaf)
 
-    def learn(self, lo: bytes, hi: bytes, rows: Rows) -> None:
-        """Take note of the result of reading all tables from ``lo`` to ``hi``."""
+    def add_large(self, table: bytes) -> None:
+        """Take note of a table that may have rows in any leaf."""
+        self.large = self.large.union((table,))
+        self._remove_leaves(table)
+
+    def remove(self, table: bytes) -> None:
+        """Forget a table that has no rows under table keys."""
+        self.large = self.large.difference((table,))
+        self._remove_leaves(table)
+
+    def _remove_leaves(self, table: bytes) -> None:
+        small = self._small.pop(table, None)
+        if small is None:
+            return
+        self._indexed_leaves -= len(small.leaves)
+        for leaf in small.leaves:
+            if others := [other for other in self._by_leaf[leaf] if other != table]:
+                self._by_leaf[leaf] = tuple(others)
+            else:
+                del self._by_leaf[leaf]
+
+    def distrust(self, lo: bytes, hi: bytes) -> None:
+        """Name all tables for the leaves of a range, because damage can put a row anywhere.
+
+        Only the event loop may call this. It is rare, so it stays in effect until the next start.
+        """
         first, end = leaves_between(lo, hi)
-        if self._is_known.find(0, first, end) >= 0:
-            self.add(rows)
-            first += leaf_start(first) < lo
-            end -= leaf_start(end) > hi
-            if first < end:
-                self._is_known[first:end] = b"\1" * (end - first)
-
-    def forget(self, lo: bytes, hi: bytes) -> None:
-        """Let the next read of a range consult all tables."""
-        first, end = leaves_between(lo, hi)
-        if first < end:
-            self._is_known[first:end] = bytes(end - first)
+        distrusted = self._distrusted.copy()
+        add_range(distrusted, leaf_start(first), leaf_start(end))
+        self._distrusted = distrusted
 
     def tables_between(self, lo: bytes, hi: bytes, tables: list[bytes]) -> list[bytes]:
         """Return sorted ids that include those of ``tables`` with rows in a range."""
+        if len(self.large) >= len(tables):
+            return tables
         first, end = leaves_between(lo, hi)
-        if end - first > COMBINED_LEAVES_MAX or self._is_known.find(0, first, end) >= 0:
+        if end - first > COMBINED_LEAVES_MAX or overlaps(self._distrusted, lo, hi):
             return tables
-        mask: i64 = 0
+        found: set[bytes] = set()
+        by_leaf = self._by_leaf
         for leaf in range(first, end):
-            mask |= self._masks[leaf]
-        found: list[bytes] = []
-        bit = 0
-        while mask:
-            if mask & 1:
-                found += self._tables[bit]
-            mask >>= 1
-            bit += 1
-        if len(found) >= len(tables):
-            return tables
-        found.sort()
-        return found
+            small = by_leaf.get(leaf)
+            if small is not None:
+                found.update(small)
+        # This comes last, because another thread makes a table large before it removes its leaves.
+        found.update(self.large)
+        return sorted(found)

@@ -17,11 +17,12 @@ from kvorum.model.key_hashing import position_prefix_32
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import EngineDamaged, Ranges, Rows
 from kvorum.storage.key_ranges import is_cut_short, size_of
+from kvorum.storage.layout_views import ALL_TABLES, EngineScan
 from kvorum.storage.leaf_tables import LeafTables
 
 # Distances on the ring are measured in the upper 32 bits of positions.
 RING: Final = 1 << 32
-# A window has this many rows more than were asked for, and that many more for each table.
+# A window has this many rows more than were asked for, and up to that many more for each table.
 AHEAD_ROWS: Final = 256
 AHEAD_ROWS_PER_TABLE: Final = 8
 AHEAD_BYTES: Final = 1 << 20
@@ -31,9 +32,8 @@ REMEMBERED_ENDS: Final = 16
 # read too. A backup of a small store asks for each nonempty Merkle leaf separately.
 SEQUENTIAL_READS: Final = 4
 
-# Returns the first rows of some tables in a range, with the limits of a scan. The arguments are
-# the tables, the bounds of the range, the limit on rows and the limit on bytes.
-Merge = Callable[[list[bytes], bytes, bytes, int, int], Rows]
+# Like `View.scan`. Its result is kept, so it must lack no row that a conversion moves meanwhile.
+Merge = Callable[[EngineScan, Ranges, bytes], Rows]
 
 
 def _point(bound: bytes) -> int:
@@ -57,8 +57,7 @@ class _Window:
 class RingWindows:
     """The windows of one store. Any thread may scan, because lists are only ever replaced."""
 
-    def __init__(self, leaves: LeafTables) -> None:
-        self._leaves = leaves
+    def __init__(self) -> None:
         self._windows: list[_Window] = []
         self._generation = 0  # A window is valid if its read began in the current generation.
         self._ends: list[int] = []  # The points at which the latest reads have ended.
@@ -70,16 +69,16 @@ class RingWindows:
         self._generation += 1
         self._windows = []
 
-    def scan(
-        self, merge: Merge, tables: list[bytes], runs: Ranges, limit: int, most_bytes: int
-    ) -> Rows:
+    def scan(self, merge: Merge, scan: EngineScan, runs: Ranges, leaves: LeafTables) -> Rows:
         """Return the rows of all tables in some ranges, like `Engine.scan_runs`."""
         rows: Rows = []
+        limit, most_bytes = scan.limit, scan.most_bytes
         for lo, hi in runs:
             while lo < hi:
                 window = self._find(lo)
                 if window is None:
-                    window = self._read(merge, tables, lo, hi, limit - len(rows), most_bytes)
+                    rest = scan.with_limits(limit - len(rows), most_bytes)
+                    window = self._read(merge, rest, lo, hi, leaves)
                 found = window.rows
                 for at in range(bisect_left(found, (lo, b"")), len(found)):
                     row = found[at]
@@ -99,39 +98,40 @@ class RingWindows:
         return None
 
     def _read(
-        self, merge: Merge, tables: list[bytes], lo: bytes, hi: bytes, limit: int, most_bytes: int
+        self, merge: Merge, scan: EngineScan, lo: bytes, hi: bytes, leaves: LeafTables
     ) -> _Window:
         """Return a window that begins at ``lo``, and may end before or after ``hi``."""
-        seeks, start = len(self._leaves.tables_between(lo, hi, tables)), _point(lo)
         # Reading through a gap is worthwhile if it has fewer rows than the seeks that it saves.
-        gap_max = (seeks + 1) * self._row_distance
+        # Those are the seeks in large tables, because each seek in a small table finds a row.
+        large, tables, start = len(leaves.large), leaves.table_count, _point(lo)
+        gap_max = (max(large, 1) + 1) * self._row_distance
         is_near = len([end for end in self._ends if 0 <= start - end <= gap_max]) > 0
-        self._continued = self._continued + 1 if is_near else 0
-        is_sequential = self._continued >= SEQUENTIAL_READS
-        if is_sequential or (is_near and seeks > 1):
-            count = limit + AHEAD_ROWS + AHEAD_ROWS_PER_TABLE * len(tables)
-            # Beyond ``hi``, a window would need the seeks that a range with few tables avoids.
-            end = SPACE_HINTS if is_sequential or 4 * seeks > len(tables) else hi
+        continued = self._continued = self._continued + 1 if is_near else 0
+        is_sequential = continued >= SEQUENTIAL_READS
+        if is_sequential or (is_near and tables > 1):
+            # The window grows with the reads so far, which bounds the share that is read in vain.
+            ahead = AHEAD_ROWS * max(continued - SEQUENTIAL_READS, 0) + AHEAD_ROWS_PER_TABLE * large
+            ahead = AHEAD_ROWS + min(ahead, AHEAD_ROWS_PER_TABLE * tables)
+            larger = scan.with_limits(scan.limit + ahead, scan.most_bytes + AHEAD_BYTES)
             try:
-                window = self._merge(merge, tables, lo, end, count, most_bytes + AHEAD_BYTES)
+                window = self._merge(
+                    merge, larger, lo, SPACE_HINTS if is_sequential else hi, tables
+                )
             except EngineDamaged:
                 pass  # The damage may be beyond the rows that were asked for.
             else:
                 self._windows = [window, *self._windows[: WINDOWS_MAX - 1]]
                 return window
-        return self._merge(merge, tables, lo, hi, limit, most_bytes)
+        return self._merge(merge, scan, lo, hi, tables)
 
-    def _merge(
-        self, merge: Merge, tables: list[bytes], lo: bytes, hi: bytes, limit: int, most_bytes: int
-    ) -> _Window:
+    def _merge(self, merge: Merge, scan: EngineScan, lo: bytes, hi: bytes, tables: int) -> _Window:
         generation, start = self._generation, _point(lo)
+        limit, most_bytes = scan.limit, scan.most_bytes
         # A merge is cheapest if its range has fewer rows than its limit. Otherwise it reads rows
         # of the first tables that those of the later tables displace.
-        end, wanted = hi, self._leaves.tables_between(lo, hi, tables)
         guess = _bound(start + 1 + self._row_distance * limit * 3 // 4)
-        if len(wanted) > 1 and guess < hi:
-            end, wanted = guess, self._leaves.tables_between(lo, guess, tables)
-        rows = merge(wanted, lo, end, limit, most_bytes)
+        end = min(guess, hi) if tables > 1 else hi
+        rows = merge(scan, [(lo, end)], ALL_TABLES)
         if is_cut_short(rows, limit, most_bytes):
             end = rows[-1][0] + b"\0"
             if end <= lo:
@@ -139,6 +139,5 @@ class RingWindows:
         if end < hi:
             weight = max(len(rows), size_of(rows) * limit // (most_bytes + 1), 1)
             self._row_distance = max((_point(end) - start) // weight, 1) * (1 if rows else 2)
-        self._leaves.learn(lo, end, rows)
         self._ends = [_point(end), *self._ends[: REMEMBERED_ENDS - 1]]
         return _Window(lo, end, rows, generation)

@@ -57,6 +57,7 @@ from kvorum.storage.expected_rows import ExpectedRows
 from kvorum.storage.flipped_bit import NO_SINGLE_BIT, flipped_byte
 from kvorum.storage.key_ranges import add_range, has_key, has_range, parts_outside
 from kvorum.storage.layout import ConversionStep, RecordLayout
+from kvorum.storage.layout_views import LayoutState
 from kvorum.storage.prefetch import Prefetcher, Wait
 from kvorum.storage.scan_window import Scan
 from kvorum.storage.sorted_keys import SortedKeys
@@ -716,12 +717,11 @@ class WriteBuffer:
         """Drop the rows under a table's table keys in a range that the engine cannot read."""
         layout, active = self.layout, self._active
         assert self.frozen is None, "the range is masked before the first flush"
-        add_range(layout.unreadable.setdefault(table, []), lo, hi)
-        layout.discard_windows()
+        layout.skip_unreadable(table, lo, hi)
         # A drop also hides the rows of the memtable, and those that a conversion has not moved.
         kept = {key: active.entries[key] for key in active.table_keys(table, lo, hi)}
         at = lo
-        while layout.placement.has_ring_rows and at < hi:
+        while layout.state is not LayoutState.TABLE and at < hi:
             rows, at = self.scan_runs([(at, hi)], STRIDE_MAX, SCAN_BYTES, table)
             kept.update([row for row in rows if table_id_of(row[0]) == table])
         self.drop_table_range(table, lo, hi)
@@ -949,8 +949,7 @@ class WriteBuffer:
         self.frozen = None
         self._cache, self._cache_bytes = {}, 0
         self._old_cache = {}
-        self.layout.unreadable = {}  # The flush has removed those rows.
-        self.layout.discard_windows()
+        self.layout.on_flushed()
         if self.prefetcher is not None:
             self.prefetcher.on_flushed(frozen)
         if self._quarantine:

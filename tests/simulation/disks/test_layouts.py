@@ -16,6 +16,7 @@ from kvorum.simulator.runtime.machine import ConversionPace
 from kvorum.simulator.simulation import checker_of
 from kvorum.storage import identity, layout, store
 from kvorum.storage.identity import read_identity
+from kvorum.storage.layout_views import ConvertingView, LayoutState
 from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT
 from kvorum.testing import Cluster
 from tests.support.accidents.plans import draw_pair, draw_repair
@@ -282,10 +283,9 @@ def test_accidents_do_no_harm_during_and_after_conversions(draw, seed, wanted):
 
 def reads_only_the_target(patch):
     def get(self, key, in_thread):
-        is_by_table = self.placement.is_by_table and key.startswith(SPACE_RECORDS)
-        return self.engine.get(layout.table_key(key) if is_by_table else key)
+        return self.target.get(key, in_thread)
 
-    patch.setattr(layout.RecordLayout, "_get", get)
+    patch.setattr(ConvertingView, "get", get)
 
 
 def start_believes_the_identity(patch):
@@ -293,7 +293,8 @@ def start_believes_the_identity(patch):
 
     def believing(self, is_by_table):
         damage = load(self, is_by_table)
-        self.placement = layout.Placement(is_by_table, False, self.placement.tables * is_by_table)
+        state = LayoutState.TABLE if is_by_table else LayoutState.RING
+        self._publish(state, self.tables * is_by_table)
         return damage
 
     patch.setattr(layout.RecordLayout, "load", believing)

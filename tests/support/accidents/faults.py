@@ -200,7 +200,7 @@ class Faults:
         place = machine.place_of(key)
         if (process := machine.process) and machine.true_row(key) is None:
             # A deleted row comes back where reads look, which need not be the conversion's target.
-            place = key if process.store.buffer.layout.placement.has_ring_rows else place
+            place = place if process.store.buffer.layout.is_converted(True) else key
         self.touched[key].add(machine.member)
         machine.note_loss(Cause.MISREAD_ROW, key)
         self._note_lost_source()

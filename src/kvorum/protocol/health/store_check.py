@@ -27,7 +27,7 @@ from itertools import compress
 from typing import Final
 
 from kvorum.model.key_hashing import table_id_of
-from kvorum.model.keyspace import SPACE_RAFT_STATE
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RAFT_STATE, SPACE_RECORDS
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start, leaves_between
 from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
@@ -53,6 +53,7 @@ def check_store(core: Core) -> None:
         feature.on_damaged_start()
     buffer = core.store.buffer
     notes_reads, buffer.notes_reads = buffer.notes_reads, False
+    buffer.layout.distrust(SPACE_RECORDS, SPACE_HINTS)
     _mask_unreadable_hints(core)
     is_masked = _mask_unreadable_tables(core.store)
     for first in range(0, LEAVES, BLOCK_LEAVES):
@@ -99,7 +100,7 @@ def _mask_unreadable_hints(core: Core) -> None:
 def _mask_unreadable_tables(store: Store) -> bytearray:
     """Mask the unreadable rows under table keys. Return a flag for each leaf that may have any."""
     buffer, is_masked = store.buffer, bytearray(LEAVES)
-    for table in buffer.layout.placement.tables:
+    for table in buffer.layout.tables:
         for lo, hi in unreadable_ranges(buffer.engine, table):
             buffer.mask_unreadable_table(table, lo, hi)
             first, end = leaves_between(lo, hi)

@@ -35,11 +35,14 @@ from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed, Ranges, Rows
+from kvorum.storage.stored_keys import table_bound
 from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND
 
 # Costs are in rows. Hashing or reading a row of up to 1 KiB costs one.
 SCAN_COST: Final = 8
+SEEK_COST: Final = 4  # For each further table, including the test whether its page is in memory.
+SEEKS_MAX: Final = 64  # A leaf that needs more would delay other requests for too long.
 BYTES_SHIFT: Final = 10
 EMPTY_LEAVES_SHIFT: Final = 10
 # Leaves that were too large to check are tried again after this time, because they can shrink.
@@ -210,6 +213,25 @@ class ReadChecks:
             self._is_large, self._large_until = bytearray(LEAVES), now + LARGE_LEAVES_US
         return not CHECKED_ROWS_PER_SECOND.note(self._rows_left() <= cost)
 
+    def _can_seek(self, leaf: int) -> bool:
+        """Pay for a leaf's seeks in the table layout. Return whether they are few and need no disk.
+
+        The leaf's records of other tables are on pages that the checked read has not touched.
+        """
+        buffer, lo = self._buffer, leaf_start(leaf)
+        tables = buffer.layout.tables_between(lo, leaf_start(leaf + 1))
+        if len(tables) <= 1:
+            return True
+        if len(tables) > SEEKS_MAX:
+            self._budget.take(SCAN_COST)
+            self._is_large[leaf] = 1
+            return False
+        self._budget.take(SEEK_COST * (len(tables) - 1))
+        for table in tables if buffer.prefetcher is not None else []:
+            if buffer.engine.get_may_wait(table_bound(table, lo)):
+                return False
+        return True
+
     def _checked_leaf(self, leaf: int, is_for_scan: bool) -> dict[bytes, bytes] | None:
         """Read a small leaf, and return its records if they match its hash."""
         buffer, trees = self._buffer, self._trees
@@ -220,12 +242,8 @@ class ReadChecks:
         rows_max = CHECKED_LEAF_ROWS.value
         bytes_max = rows_max << BYTES_SHIFT
         lo, hi = leaf_start(leaf), leaf_start(leaf + 1)
-        # In the table layout, the leaf's other records are on pages that the read has not touched.
-        seeks = buffer.layout.table_seeks(lo, hi)
-        if len(seeks) > 1:
-            self._budget.take(len(seeks) - 1)
-            if buffer.prefetcher is not None and any(map(buffer.engine.get_may_wait, seeks)):
-                return None
+        if not self._can_seek(leaf):
+            return None
         buffer.notes_reads = False
         try:
             rows = buffer.scan(lo, hi, rows_max + 1, False, bytes_max)

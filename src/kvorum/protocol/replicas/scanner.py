@@ -10,6 +10,7 @@ from typing import Final
 
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
+from kvorum.storage.layout_views import LayoutState
 from kvorum.storage.prefetch import READ_AHEAD, Wait
 from kvorum.storage.scan_window import Scan
 from kvorum.storage.store import Store
@@ -63,7 +64,7 @@ class Scanner:
             return False
         most = max(most, ROWS_MAX)
         # In the ring layout, the rows of one table's scan can serve scans of other tables too.
-        table = b"" if self._store.buffer.layout.placement.is_plain else self._table_id
+        table = b"" if self._store.buffer.layout.state is LayoutState.RING else self._table_id
         scan = Scan(self._runs(most), most, self._reverse, READ_BYTES, table)
         return prefetcher.fetch_scan(scan, wait, self._runs(most * READ_AHEAD))
 

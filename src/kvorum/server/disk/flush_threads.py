@@ -74,7 +74,7 @@ class FlushThreads:
         self._requested_checks: Ranges = []  # Ranges of engine keys.
         self._unfinished_check: Ranges = []  # What the engine has returned after an interruption.
         self._is_compacting = False
-        self._is_moving = False  # Whether the last step of a conversion has moved records.
+        self._has_moved_rows = False  # In the conversion that is under way.
         self._compaction_requested = Event()
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
@@ -259,9 +259,11 @@ class FlushThreads:
         layout, began, error = self._buffer.layout, thread_time(), None
         try:
             step.moved = layout.convert(step.is_by_table, step.limit)
-            if self._is_moving and not step.moved and layout.engine.stats().compaction_bytes:
-                self._compaction_requested.set()  # The files still contain the moved rows.
-            self._is_moving = step.moved > 0
+            self._has_moved_rows = self._has_moved_rows or step.moved > 0
+            if self._has_moved_rows and not layout.is_converting:
+                self._has_moved_rows = False
+                if layout.engine.stats().compaction_bytes:
+                    self._compaction_requested.set()  # The files still contain the moved rows.
         except EngineFailed as failure:
             step.error, error = str(failure) or "the storage engine is unavailable", failure
         except Exception as failure:

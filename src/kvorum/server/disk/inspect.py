@@ -176,7 +176,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
         hints=sum(1 for _ in _rows(buffer, SPACE_HINTS, BEYOND_HINTS)),
         stale_copies=sum(1 for _ in _rows(buffer, SPACE_ASIDE, b"\x05")),
         damaged=buffer.quarantine_count,
-        is_converting=buffer.layout.placement.is_mixed
+        is_converting=buffer.layout.is_converting
         or (identity.format == FORMAT_WITH_LAYOUT) != (identity.layout is Layout.TABLE),
     )
 
