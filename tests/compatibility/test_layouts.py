@@ -1,4 +1,4 @@
-"""A cluster of 0.5.0 is upgraded, converted, converted back and rolled back, all under load."""
+"""The cluster of a release keeps its layout until it is converted, and can be rolled back."""
 
 import json
 import os
@@ -6,8 +6,9 @@ import shutil
 
 import pytest
 
+from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from tests.compatibility.release_order import RELEASES
+from tests.compatibility.release_order import FIRST_WITH_LAYOUTS, RELEASES, SUPPORTED, is_at_least
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import RunningCluster
@@ -18,6 +19,8 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.long
 
 (LAST_WITHOUT_LAYOUTS,) = (release for release in RELEASES if release.name == "0.5.0")
+WITH_LAYOUTS = [release for release in SUPPORTED if is_at_least(release, FIRST_WITH_LAYOUTS)]
+FORMATS = {"ring": 1, "table": 3}
 NAMES = "abc"
 VALUES = {f"key {number}": b"%d" % number * 20 for number in range(300)}
 
@@ -42,6 +45,12 @@ def start(node, source=None):
         node.start()
 
 
+def found(cluster, source):
+    for node in cluster.processes.values():
+        start(node, source)
+    cluster.wait_until_ready(whole=True)
+
+
 def restart(cluster, names, source=None):
     for name in names:
         cluster.processes[name].stop()
@@ -56,7 +65,7 @@ def replace_disk(cluster, name):
 
 
 def formats(cluster):
-    files = [cluster.data_dir(name) / "store" / "identity" for name in NAMES]
+    files = [cluster.data_dir(name) / "store" / "identity" for name in cluster.processes]
     return {json.loads(file.read_text().splitlines()[0])["format"] for file in files}
 
 
@@ -64,11 +73,20 @@ def convert(cluster, layout):
     return kvorum("convert-layout", "--to", layout, "--nodes", ",".join(cluster.addresses))
 
 
+def drop(client, table, names):
+    """Drop a table with ``VALUES``, and wait until some nodes have removed its records."""
+    client.drop_table(table)
+    wait_until(
+        lambda: all(
+            client.status(name).counters["dropped_records"] >= len(VALUES) for name in names
+        ),
+        "the records of the dropped table remain",
+    )
+
+
 def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, source_of):
     old = source_of(LAST_WITHOUT_LAYOUTS)
-    for node in cluster.processes.values():
-        start(node, old)
-    cluster.wait_until_ready(whole=True)
+    found(cluster, old)
     with cluster.connect(timeout_seconds=60) as client:
         for table, resolution in (("kept", "atomic"), ("dropped", "lww")):
             client.create_table(table, resolution=resolution)
@@ -83,13 +101,7 @@ def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, so
         assert convert(cluster, "table").code == 0
         assert formats(cluster) == {3}
         with cluster.connect() as client:
-            client.drop_table("dropped")
-            wait_until(
-                lambda: all(
-                    client.status(name).counters["dropped_records"] >= len(VALUES) for name in "ab"
-                ),
-                "the records of the dropped table remain",
-            )
+            drop(client, "dropped", "ab")
         refused = cluster.processes["a"]
         refused.kill()
         start(refused, old)
@@ -115,3 +127,71 @@ def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, so
             assert not status.layout, "only the release reports none"
             assert not status.damage
             assert not status.counters["leaves_mended"]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("layout", FORMATS)
+@pytest.mark.parametrize("release", WITH_LAYOUTS, ids=lambda release: release.name)
+def test_cluster_in_either_layout_is_upgraded_and_rolled_back_without_losing_a_write(
+    release, layout, cluster, source_of
+):
+    old, expected = source_of(release), dict(VALUES)
+    unchanged = iter(VALUES)
+
+    def restart_and_write(name, source=None):
+        """Restart a node, and then overwrite and delete some of the oldest records."""
+        restart(cluster, name, source)
+        with cluster.connect(timeout_seconds=60) as client:
+            for _ in range(10):
+                changed, deleted = next(unchanged), next(unchanged)
+                expected[changed] = b"changed"
+                del expected[deleted]
+                for table in ("atomic", "lww"):
+                    client.table(table).set(changed, b"changed")
+                    client.table(table).delete(deleted)
+        writers.wait_for(20)
+        assert formats(cluster) == {FORMATS[layout]}
+
+    found(cluster, old)
+    with cluster.connect(timeout_seconds=60) as client:
+        for table, resolution in (("atomic", "atomic"), ("lww", "lww"), ("dropped", "lww")):
+            client.create_table(table, resolution=resolution)
+            client.table(table).set_many(VALUES)
+    cluster.convert_layout(layout)
+
+    with Writers(cluster, count=1, durability="quorum") as writers:
+        cluster.kill("a")  # Each release must also replay the other's write-ahead log.
+        for name in NAMES:
+            restart_and_write(name)
+        with cluster.connect(timeout_seconds=60) as client:
+            drop(client, "dropped", "b")
+        cluster.kill("b")
+        for name in "bac":
+            restart_and_write(name, old)
+
+    writers.check_promises()
+    with cluster.connect(timeout_seconds=60) as client:
+        assert {table.name for table in client.tables()} == {"default", "atomic", "lww"}
+        for table in ("atomic", "lww"):
+            listed = {key.decode(): one.value for key, one in client.table(table).items()}
+            assert listed == expected
+        for status in client.statuses().values():
+            assert (status.layout, status.converted_percent) == (layout, -1)
+            assert not status.damage
+            assert not status.counters["leaves_mended"]
+
+
+@pytest.mark.parametrize("release", [LAST_WITHOUT_LAYOUTS, *WITH_LAYOUTS], ids=lambda one: one.name)
+def test_new_disk_and_new_node_adopt_the_ring_layout_of_a_release(release, cluster, source_of):
+    found(cluster, source_of(release))
+    cluster.convert_layout("ring")
+    with cluster.connect(timeout_seconds=60) as client:
+        client.table("default").set_many(VALUES)
+        replace_disk(cluster, "c")
+        wait_until(lambda: client.status("c").layout != "undecided", "c adopts no layout")
+        cluster.add_node("d", Address("127.0.0.1", free_port_range(1)))
+        cluster.wait_until_ready()
+        client.learn_topology()
+        wait_until(lambda: client.status("d").layout != "undecided", "d adopts no layout")
+        assert [client.status(name).layout for name in "cd"] == ["ring", "ring"]
+    assert formats(cluster) == {FORMATS["ring"]}

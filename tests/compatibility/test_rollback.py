@@ -12,6 +12,7 @@ from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, 
 from kvorum.server.disk.datadir import open_data
 from tests.compatibility.old_writer import write_keys
 from tests.compatibility.release_order import (
+    FIRST_WITH_LAYOUTS,
     FIRST_WITH_SUMMARY,
     NAMES,
     RELEASES,
@@ -53,6 +54,9 @@ def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     with RunningCluster(topology, folder, "lmdb", ["--config", str(settings)]) as cluster:
         node = cluster.processes["a"]
         node.start()
+        if not is_at_least(release, FIRST_WITH_LAYOUTS):
+            cluster.wait_until_ready()
+            cluster.convert_layout("ring")
         put_and_kill(cluster, range(RECORDS), "current")
         assert has_summary(node.data)
         with pytest.MonkeyPatch.context() as environment:

@@ -66,6 +66,17 @@ class RunningCluster(LocalCluster):
                 "a restarted node is not considered alive by its peers",
             )
 
+    def convert_layout(self, layout: str) -> None:
+        """Convert all nodes that have layouts, and wait until they have finished."""
+        with self.connect(timeout_seconds=60) as client:
+            names = [name for name in self.processes if client.status(name).layout]
+            for name in names:
+                client.convert_layout(name, layout)
+            wait_until(
+                lambda: all(client.status(name).converted_percent < 0 for name in names),
+                f"the conversion to the {layout} layout does not finish",
+            )
+
     def http_url(self, name: str) -> str:
         return f"http://{self.processes[name].http}"
 
