@@ -83,6 +83,12 @@ damage: setup
 	@build=$$($(BIN)/python -m scripts.compiled) && \
 		PYTHONPATH=$$build $(BIN)/python -m tests.support.damage --faults $(FAULTS) --seed $(FROM)
 
+# Runs all kinds of maintenance on a node with hundreds of tables. See docs/internals/testing.md.
+.PHONY: aged-store
+aged-store: setup
+	@build=$$($(BIN)/python -m scripts.compiled) && \
+		PYTHONPATH=$$build $(BIN)/python -m tests.support.aged_store --seed $(FROM)
+
 bench: setup
 	@$(BIN)/python -m benchmarks
 

@@ -14,6 +14,7 @@ from tests.support.processes.cluster import RunningCluster, shared_cluster
 
 # Files that are not marked ``long``, so that they run for every change.
 QUICK = {
+    "test_aged_store.py",
     "test_api_model.py",
     "test_data_editors.py",
     "test_http_clients.py",

@@ -1,0 +1,80 @@
+"""The tables of an aged store, and the value that each of their keys must have."""
+
+from random import Random
+from typing import NamedTuple
+
+MB = 1 << 20
+SMALL_VALUE_BYTES = (20, 200, 1000)
+LARGE_VALUE_BYTES = 50_000
+ATOMIC_PERIOD = 10  # One in this many tables is atomic.
+# A node compacts its files when a fifth of its data is gone, so a smaller drop leaves free pages.
+DROPPED_SHARE = 0.15
+BATCH_BYTES = MB
+BATCH_RECORDS = 500
+
+
+class Size(NamedTuple):
+    tables: int = 500
+    records: int = 300_000  # The approximate number of small records in all tables.
+    megabytes: int = 600  # The size of one further table, which has large values.
+    partitions: int = 1024
+
+
+class Table(NamedTuple):
+    name: str
+    records: int
+    value_bytes: int
+    resolution: str = "lww"
+
+    def value(self, key, version):
+        """Return bytes that no engine can compress."""
+        return Random(f"{self.name}/{key}/{version}").randbytes(self.value_bytes)
+
+
+class Contents:
+    """The expected records. Different threads may change different keys."""
+
+    def __init__(self, size):
+        weights = [1 / rank for rank in range(1, size.tables + 1)]
+        self.small_tables = [
+            Table(
+                f"tenant{number}",
+                max(2, round(size.records * weight / sum(weights))),
+                SMALL_VALUE_BYTES[number % len(SMALL_VALUE_BYTES)],
+                "lww" if number % ATOMIC_PERIOD else "atomic",
+            )
+            for number, weight in enumerate(weights, 1)
+        ]
+        self.large_table = Table(
+            "files", size.megabytes * MB // LARGE_VALUE_BYTES, LARGE_VALUE_BYTES
+        )
+        self.tables = [*self.small_tables, self.large_table]
+        # The version of each key that has been changed since the load, or None if it is deleted.
+        self.versions = {}
+
+    def expected(self, table, key):
+        version = self.versions.get((table.name, key), 0)
+        return None if version is None else table.value(key, version)
+
+    def load(self, client):
+        """Store all tables, and one more that is then dropped."""
+        records = int(self.large_table.records * DROPPED_SHARE)
+        dropped = Table("dropped", records, LARGE_VALUE_BYTES)
+        for table in (dropped, *self.tables):
+            client.create_table(table.name, resolution=table.resolution)
+            step = min(BATCH_BYTES // table.value_bytes, BATCH_RECORDS)
+            for first in range(0, table.records, step):
+                keys = range(first, min(first + step, table.records))
+                client.table(table.name).set_many({str(key): table.value(key, 0) for key in keys})
+        client.drop_table(dropped.name)
+        return dropped.records
+
+    def check(self, client):
+        """Check that listings return every expected record, and no other."""
+        for table in self.tables:
+            missing = {key for key in range(table.records) if self.expected(table, key)}
+            for key, found in client.table(table.name).items():
+                is_right = found.value == self.expected(table, int(key))
+                assert is_right, f"the key {key} of {table.name} has a wrong value"
+                missing.remove(int(key))
+            assert not missing, f"{table.name} has lost the keys {sorted(missing)}"
