@@ -118,6 +118,7 @@ class FlushedNodes:
             n=3,
             partitions=1024,
             tables=(TablePlan("default", 2, 2, Durability.ONE),),
+            table_layout=True,
             freeze_bytes=config.flush_bytes,
             limit_bytes=config.overlay_bytes_max,
             delay=100,

@@ -51,6 +51,7 @@ def _plan() -> Plan:
         partitions=1024,
         tables=(TablePlan("default", 2, 2, Durability.ONE),),
         config=config,
+        table_layout=True,
         freeze_bytes=config.flush_bytes,
         limit_bytes=config.overlay_bytes_max,
         delay=HOP_US,

@@ -276,6 +276,7 @@ class Stage:
             volatile=(),
             tables=tables,
             config=config,
+            table_layout=True,
             freeze_bytes=1 << 20,
             limit_bytes=4 << 20,
             delay=MILLISECOND,

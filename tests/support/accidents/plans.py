@@ -15,7 +15,7 @@ LOST_DISKS = ("new disk", "unusable files", "torn copy")
 REPAIRED = ("hidden row", "old row", "unreadable row", "unreadable change", "lost log end")
 REPAIR_SHARE = 0.3
 CONVERSION_SHARE = 0.4
-RING_SHARE = 0.3
+RING_SHARE = 0.15
 FILE_OPERATIONS = 36  # More than one repair needs.
 
 

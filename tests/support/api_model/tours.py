@@ -49,7 +49,17 @@ def plan_tour(table_type, kinds=STEPS, members=1, encodings=JSON_NUMBERS, **sett
         for kind, table in zip(kinds, tables, strict=True)
     ]
     seed, tables = ENCODINGS.index(encodings), (default, *tables)
-    return Plan(seed, members, n, 4, tables, clients=2, keys=len(RECORD_KEYS), work=tuple(work))
+    return Plan(
+        seed,
+        members,
+        n,
+        4,
+        tables,
+        table_layout=True,
+        clients=2,
+        keys=len(RECORD_KEYS),
+        work=tuple(work),
+    )
 
 
 def plan_tour_in_partition(table_type, kinds, fault_kind="cut_pair", node=0, **settings):

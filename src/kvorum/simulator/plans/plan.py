@@ -112,7 +112,8 @@ class Plan:
     # and knowing that the cluster is new.
     started_by_hand: bool = False
     # Whether the founding members have the table layout, and other disks adopt the layout of their
-    # cluster. If false, all disks begin with the ring layout.
+    # cluster, as on real nodes. If false, all disks begin with the ring layout. The default must
+    # stay false, because stored plans omit default values.
     table_layout: bool = False
     disk_delay: int = 5_000
     disk_bytes: int = 0  # The size of each disk, or 0 for no limit (``checks/disk_space.py``).

@@ -10,7 +10,15 @@ from kvorum.simulator.plans.generate_durations import with_scaled_durations
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
 
-TABLE_LAYOUT_SHARE: Final = 0.5
+# A seed has the ring layout if its random number is in this range. Moving the range would change
+# the runs of seeds that tests name.
+RING_LAYOUT_RANGE: Final = (0.5, 0.75)
+
+
+def has_table_layout(seed: int) -> bool:
+    """Return whether the cluster of a seed begins with the table layout, as three in four do."""
+    low, high = RING_LAYOUT_RANGE
+    return not low <= Random(f"{seed}/layout").random() < high
 
 
 def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
@@ -19,7 +27,7 @@ def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
     With ``scale_durations``, the plan has scaled durations whatever its seed is.
     """
     plan = with_scaled_durations(plan, scale_durations)
-    plan = replace(plan, table_layout=Random(f"{plan.seed}/layout").random() < TABLE_LAYOUT_SHARE)
+    plan = replace(plan, table_layout=has_table_layout(plan.seed))
     if plan.disk_bytes:
         return plan  # Such a plan sets its limits in proportion to its disks.
     return with_bad_disk(with_wrong_clock(with_small_thresholds(plan)))
