@@ -25,8 +25,8 @@ class Layout(StrEnum):
     UNDECIDED = "undecided"
 
 
-# The table layout makes reads in ring order dearer if a store has hundreds of small tables.
-NEW_CLUSTER_LAYOUT: Final = Layout.RING
+# An existing cluster keeps its layout until an operator converts it, so that it can be rolled back.
+NEW_CLUSTER_LAYOUT: Final = Layout.TABLE
 
 
 def table_key(key: bytes) -> bytes:

@@ -204,7 +204,8 @@ def make_record_unreadable(lab):
     row = lab.row_of("atomic", lab.keys["atomic"][lab.led])
     lab.lose_c()
     lab.b.has_damaged_files = True
-    lab.b.engine.unreadable.append((row, row + b"\0"))
+    place = lab.b.place_of(row)
+    lab.b.engine.unreadable.append((place, place + b"\0"))
     lab.b.process.defer(lambda: lab.node.scrub.verify(row, row + b"\0", None))
 
 

@@ -104,9 +104,12 @@ class Damaged:
 
 
 @pytest.fixture
-def lab(monkeypatch):
+def lab(monkeypatch, request):
+    """Provide a cluster with the table layout, or with the one that the test passes indirectly."""
     monkeypatch.setattr(machines, "SUMMARY_LOSS_PERIOD", 1_000)
-    with Cluster() as cluster:
+    cluster = Cluster()
+    cluster._world.plan.table_layout = getattr(request, "param", "table") == "table"
+    with cluster:
         yield Damaged(cluster)
 
 
@@ -257,14 +260,18 @@ def test_old_row_does_not_revive_a_deleted_key(lab):
     assert not table.get("k", r=3)
 
 
+@pytest.mark.parametrize("lab", ["table", "ring"], indirect=True)
 def test_old_row_of_a_dropped_table_does_not_stay_in_damaged_files(lab):
     key = lab.key("accounts")
     lab.client.drop_table("accounts")
     lab.flush()
     lab.flush()
-    assert key not in lab.machine("b").engine.records
+    assert key not in lab.machine("b").rows
     lab.cluster.kill("c")  # This postpones the refill.
     lab.damage("b", key, "old")
+    # In the table layout, only a start looks for the rows of a table that had none left.
+    lab.machine("b").stop_clean()
+    lab.cluster.start("b", at_once=True)
     lab.verify("b", key)
     assert lab.machine("b").repair.report.is_in_place
     assert lab.node("b").store.get(key) is None

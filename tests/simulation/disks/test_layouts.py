@@ -17,7 +17,6 @@ from kvorum.simulator.simulation import checker_of
 from kvorum.storage import identity, layout, store
 from kvorum.storage.identity import read_identity
 from kvorum.storage.layout_views import ConvertingView, LayoutState
-from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT
 from kvorum.testing import Cluster
 from tests.support.accidents.plans import draw_pair, draw_repair
 from tests.support.accidents.run import Run
@@ -34,8 +33,6 @@ def cluster(monkeypatch):
     with Cluster() as cluster:
         connect_commands_to(cluster, monkeypatch)
         monkeypatch.setattr(time, "sleep", lambda seconds: cluster.sleep(max(seconds, 0.3)))
-        cluster._world.plan.table_layout = True
-        assert kvorum("convert-layout", "--to", "table").code == 0
         for name in ("kept", "other"):
             cluster.client().create_table(name, resolution="lww")
             cluster.client().table(name).set_many(values(), w=3)
@@ -162,9 +159,7 @@ def test_cluster_whose_members_are_all_new_gets_the_default_layout(cluster):
         cluster._machine(name).wipe()
     cluster.start("abc")
     cluster.sleep(1)
-    assert {status.layout for status in cluster.client().statuses().values()} == {
-        NEW_CLUSTER_LAYOUT
-    }
+    assert {status.layout for status in cluster.client().statuses().values()} == {"table"}
 
 
 def test_unknown_layout_is_refused(cluster):
