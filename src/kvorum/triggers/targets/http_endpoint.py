@@ -3,12 +3,13 @@
 import http.client
 import ssl
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from typing import Final, NamedTuple, Self
 from urllib.parse import urlsplit
 
 from kvorum import __version__
 from kvorum.errors import BadRequest, Later
+from kvorum.triggers.targets.deadline_socket import DeadlineSocket
 from kvorum.triggers.targets.target import Unavailable
 
 UNAVAILABLE: Final = frozenset((408, 502, 503, 504))
@@ -62,32 +63,33 @@ class HttpEndpoint:
     ) -> Iterator[http.client.HTTPResponse]:
         """Send a JSON document, and yield the response.
 
-        ``response_seconds`` replaces the timeout once the connection is open. Raises ``Later`` if
-        nothing was sent, and ``Unavailable`` if the response is missing or cannot be read.
+        The timeout applies to the whole call, including the caller's reads of the response.
+        ``response_seconds`` replaces it once the connection is open. Raises ``Later`` if nothing
+        was sent, and ``Unavailable`` if the response is missing or cannot be read.
         """
-        address = f"{self._url.host}:{self._url.port}"
+        host, port = self._url.host, self._url.port
         common = {"Content-Type": "application/json", "User-Agent": f"kvorum/{__version__}"}
-        with closing(self._connection()) as connection:
+        connection = http.client.HTTPConnection(host, port)
+        if self._tls is not None:
+            connection.default_port = http.client.HTTPS_PORT  # The Host header omits this port.
+        try:
+            socket = DeadlineSocket(host, port, self._tls, self._timeout_seconds)
+        except OSError as error:
+            raise Later(f"cannot connect to {host}:{port}: {error}") from None
+        try:
+            connection.sock = socket
+            if response_seconds:
+                socket.allow(response_seconds)
+            write_error = None
             try:
-                connection.connect()
-            except OSError as error:
-                raise Later(f"cannot connect to {address}: {error}") from None
-            try:
-                connection.sock.settimeout(response_seconds or self._timeout_seconds)
-                write_error = None
-                try:
-                    connection.request("POST", self._url.path, body, common | headers)
-                except (ConnectionError, ssl.SSLError) as error:
-                    write_error = error  # A server may respond and close without reading the body.
-                with connection.getresponse() as response:
-                    if write_error is not None and 200 <= response.status < 300:
-                        raise write_error
-                    yield response
-            except (OSError, http.client.HTTPException) as error:
-                raise Unavailable(f"no response from {address}: {error}") from None
-
-    def _connection(self) -> http.client.HTTPConnection:
-        host, port, timeout = self._url.host, self._url.port, self._timeout_seconds
-        if self._tls is None:
-            return http.client.HTTPConnection(host, port, timeout=timeout)
-        return http.client.HTTPSConnection(host, port, timeout=timeout, context=self._tls)
+                connection.request("POST", self._url.path, body, common | headers)
+            except (ConnectionError, ssl.SSLError) as error:
+                write_error = error  # A server may respond and close without reading the body.
+            with connection.getresponse() as response:
+                if write_error is not None and 200 <= response.status < 300:
+                    raise write_error
+                yield response
+        except (OSError, http.client.HTTPException) as error:
+            raise Unavailable(f"no response from {host}:{port}: {error}") from None
+        finally:
+            socket.disconnect()
