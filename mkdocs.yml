@@ -35,6 +35,7 @@ nav:
   - Write an application:
       - Data modeling: data.md
       - Flask and Django: frameworks.md
+      - Web pages: browsers.md
       - Change feeds and consumers: changes.md
       - Triggers: triggers.md
       - Lookups and cascading deletes: lookups.md

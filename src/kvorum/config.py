@@ -99,6 +99,12 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     # The origin of web pages that may call the DynamoDB API from a browser.
     dynamodb_cors_origin: str = ""
+    # The origins of web pages that may call the HTTP API, separated by commas.
+    http_cors_origins: str = ""
+
+    @property
+    def http_origins(self) -> list[str]:
+        return self.http_cors_origins.replace(",", " ").split()
 
     @property
     def frame_bytes_max(self) -> int:
@@ -194,6 +200,10 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Time limit for receiving an HTTP request. Large bodies get additional time."
         ),
         "http_idle_timeout_ms": "Time after which an idle HTTP connection is closed.",
+        "http_cors_origins": (
+            "Origins of the web pages that may call the HTTP API (CORS), separated by commas, such "
+            "as http://localhost:3000, or * for any origin."
+        ),
         "vector_cache_bytes_max": (
             "Maximum memory for the vectors of DynamoDB vector indexes. Each search reads the "
             "vectors that do not fit from the store, which is much slower."
@@ -339,6 +349,7 @@ _MAY_BE_ZERO: Final = (
 
 # Matches the empty string, "*", or a value of the HTTP header Origin.
 _ORIGIN: Final = re.compile(r"|\*|[a-z][a-z0-9+.-]*://[a-z0-9.:\[\]_-]+")
+_DEFAULT_PORT: Final = re.compile(r"http://.*:80|https://.*:443")
 
 
 def check_config(config: NodeConfig) -> None:
@@ -353,6 +364,14 @@ def check_config(config: NodeConfig) -> None:
             "dynamodb_cors_origin",
             "must be * or one origin, such as http://localhost:3000, without a path",
         )
+    for origin in config.http_origins:
+        # Browsers omit the default port, so such an origin would never match.
+        if not _ORIGIN.fullmatch(origin) or _DEFAULT_PORT.fullmatch(origin):
+            raise _invalid(
+                "http_cors_origins",
+                f"contains {origin!r}, but an origin must be * or like http://localhost:3000: in "
+                "lowercase, without a path, and without the default port",
+            )
     if config.partition_key_bytes_max > 0xFFFF:
         raise _invalid(
             "partition_key_bytes_max",

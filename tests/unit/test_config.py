@@ -57,6 +57,15 @@ def test_zero_or_negative_setting_is_rejected(name: str) -> None:
         ({"probe_timeout_ms": 251}, "at least twice probe_timeout_ms"),
         ({"gossip_bytes_max": 299}, "gossip_bytes_max must be at least 300"),
         *(({"dynamodb_cors_origin": wrong}, "without a path") for wrong in INVALID_ORIGINS),
+        *(
+            ({"http_cors_origins": f"http://localhost:3000, {wrong}"}, "without a path")
+            for wrong in (
+                "https://shop.example/",
+                "shop.example",
+                "https://shop.example:443",
+                "null",
+            )
+        ),
     ],
     ids=lambda each: next(iter(each)) if isinstance(each, dict) else "",
 )

@@ -20,6 +20,7 @@ from kvorum.dynamodb_server.exchange import DynamoExchange, error_response
 from kvorum.dynamodb_server.runtime import ServerRuntime
 from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
+from kvorum.http.cors import preflight_permissions
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
@@ -144,9 +145,4 @@ class DynamoApi(HttpServer):
         if self.config.dynamodb_cors_origin not in ("*", headers[b"origin"].decode("latin-1")):
             return ORIGIN_REFUSED
         fields = self.cors_headers + b"Access-Control-Max-Age: 172800\r\n"
-        for kind in (b"Method", b"Headers", b"Private-Network"):
-            requested = headers.get(b"access-control-request-" + kind.lower())
-            if requested is not None:
-                plural = b"s" if kind == b"Method" else b""
-                fields += b"Access-Control-Allow-%b%b: %b\r\n" % (kind, plural, requested)
-        return HttpResponse(200, fields)
+        return HttpResponse(200, fields + preflight_permissions(headers))

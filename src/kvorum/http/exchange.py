@@ -65,7 +65,7 @@ class HttpExchange(ABC):
 
     __slots__ = (
         "_timer", "body", "body_bytes", "body_bytes_max", "call_limit", "close", "connection",
-        "done", "gzip", "head_only", "output", "pay", "version_1_0",
+        "cors_fields", "done", "gzip", "head_only", "output", "pay", "recheck", "version_1_0",
     )  # fmt: skip
 
     def __init__(self, connection: "HttpConnection") -> None:
@@ -82,6 +82,9 @@ class HttpExchange(ABC):
         # Charges transferred bytes to the caller's rate limit, if the caller has one.
         self.pay: Callable[[int], None] | None = None
         self.call_limit: CallLimit | None = None  # Counts this request until its response.
+        self.cors_fields = b""  # The header lines that let a web page read the response.
+        # Raises ``HttpProblem`` if the caller has lost its right since the request's head arrived.
+        self.recheck: Callable[[], None] | None = None
         self._timer: TimerHandle | None = None
 
     @abstractmethod
@@ -104,6 +107,13 @@ class HttpExchange(ABC):
 
     def on_eof(self) -> None:
         """Called when the client has half-closed the connection or disconnected."""
+
+    def waits_for_changes(self) -> bool:
+        """Return whether this is a long poll or a stream, which its client can safely repeat."""
+        return False
+
+    def note_client(self) -> None:
+        """Called at intervals while the request runs (``client_watch.py``)."""
 
     def cancel(self) -> None:
         """Called when the connection closes before the response is complete."""
@@ -170,6 +180,8 @@ class HttpExchange(ABC):
     def _finish(self, status: int, fields: bytes, body: bytes) -> None:
         connection = self.connection
         server = connection.server
+        if self.cors_fields:
+            fields += self.cors_fields
         if self.close or server.closing:
             self.close = True
             ending = b"Connection: close\r\n\r\n"

@@ -169,6 +169,8 @@ class RequestReader:
         if (request := self._request) is not None:
             refused.head_only = request.head_only
             refused.version_1_0 = request.version_1_0
+        if b"origin" in self._headers:
+            refused.cors_fields = self._server.cors_fields(self._headers[b"origin"])
         self._end_with(refused)
 
     def _end_with(self, request: HttpExchange) -> None:
@@ -278,7 +280,8 @@ class RequestReader:
                     self._check_length(length)
                 self.continue_wanted = b"expect" in headers and version == "1.1"
         except HttpProblem as problem:
-            request = FixedExchange(self._connection, self._server.answer_problem(problem))
+            answer = self._server.answer_rejection(problem, method, self._url, headers)
+            request = FixedExchange(self._connection, answer)
             # Read and discard a small body, so that the connection can be reused.
             request.body_bytes_max = self.body_bytes_max = DISCARDED_BODY_BYTES_MAX
             is_last = problem.code in CLOSING_ERROR_CODES or (
@@ -286,6 +289,8 @@ class RequestReader:
             )
         request.head_only = method == b"HEAD"
         request.version_1_0 = version == "1.0"
+        if b"origin" in headers:
+            request.cors_fields = self._server.cors_fields(headers[b"origin"])
         if is_last:
             self._end_with(request)
         else:

@@ -28,6 +28,7 @@ from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
 TIMEOUT_CHECK_SECONDS: Final = 1.0
+CLIENT_CHECK_US: Final = 10_000_000  # How often the clients of running requests are noted.
 # A connection counts as idle only after this long without activity. Before that, the client's next
 # request could still be in transit.
 IDLE_AFTER_US: Final = 1_000_000
@@ -66,6 +67,7 @@ class HttpServer(ABC):
         self._date_second = -1
         self._date_line = b""
         self._timeout_timer: asyncio.TimerHandle | None = None
+        self._clients_noted_at = 0
         self._threads: ThreadPoolExecutor | None = None
         # The factory for new connections: the method ``accept``, wrapped in TLS if the node uses
         # TLS.
@@ -185,10 +187,10 @@ class HttpServer(ABC):
         """Close one connection of the largest tenant to make room for a new one.
 
         The preferred victim is the connection that has been idle longest, then a stalled
-        connection, and then one whose client does not read its responses. Recently active
-        connections are spared, because a request may be in transit. A connection that is waiting
-        for a response is closed only as a last resort, because its client would not learn the
-        outcome of its request.
+        connection, then one whose client does not read its responses, and then a long poll or an
+        event stream. Recently active connections are spared, because a request may be in transit.
+        A connection that is waiting for another response is closed only as a last resort, because
+        its client would not learn the outcome of its request.
         """
         self.driver.begin()
         since = self.driver.env.now - IDLE_AFTER_US
@@ -207,7 +209,8 @@ class HttpServer(ABC):
         ]
         idle = [connection for connection in quiet if connection.idle]
         unread = [connection for connection in theirs if connection.paused]
-        candidates = idle or quiet or unread or theirs
+        waiting = [one for one in theirs if one.queue and one.queue[0].waits_for_changes()]
+        candidates = idle or quiet or unread or waiting or theirs
         oldest = min(candidates, key=lambda connection: connection.active_at)
         self.driver.env.counters.overloads += 1
         oldest.cut_off(reason)
@@ -224,6 +227,11 @@ class HttpServer(ABC):
         now = self.driver.env.now
         for connection in list(self._open):
             connection.check_timeouts(now)
+        if self.access is not None and now - self._clients_noted_at >= CLIENT_CHECK_US:
+            self._clients_noted_at = now
+            for connection in self._open:
+                if connection.queue:
+                    connection.queue[0].note_client()
         self._timeout_timer = self.driver.loop.call_later(
             TIMEOUT_CHECK_SECONDS, self._check_timeouts
         )
@@ -235,6 +243,16 @@ class HttpServer(ABC):
     def is_open(self, url: bytes) -> bool:
         """Return whether this URL may be requested with any ``Host`` header."""
         return False
+
+    def cors_fields(self, origin: bytes) -> bytes:
+        """Return the header lines to add to every response to a web page from this origin."""
+        return b""
+
+    def answer_rejection(
+        self, problem: HttpProblem, method: bytes, url: bytes, headers: Headers
+    ) -> HttpResponse:
+        """Return the response to a request whose head is rejected."""
+        return self.answer_problem(problem)
 
     # Memory accounting for request bodies.
 

@@ -45,6 +45,10 @@ class PeerFeatures:
         welcome = self._welcomes.get(member)
         return "" if welcome is None else welcome.layout
 
+    def lacks_relative_event_ids(self, member: int) -> bool:
+        """Return whether a member is known not to accept the short ids of HTTP change feeds."""
+        return member in self._welcomes and not self._welcomes[member].relative_event_ids
+
     def lacks_option(self, member: int, name: str) -> bool:
         """Return whether a member is known not to enforce an extra table option."""
         return member in self._welcomes and name not in self._welcomes[member].table_options

@@ -24,14 +24,17 @@ from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.rate_limits import LIMITS, USER_LIMITS
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
-from kvorum.protocol.request_handlers import NO_RIGHT
+from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.protocol.requests.call_limit import CallLimit
+from kvorum.rest.change_stream import reconnect_response
+from kvorum.rest.checkpoints import Checkpoints
 from kvorum.rest.headers import SINGLE_HEADERS
 from kvorum.rest.put_ids import PutIdGenerator
 from kvorum.rest.responses import NodeNames, answer_problem
 from kvorum.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.rest.tables import JSON_FIELDS
-from kvorum.rest.url_parsing import CHANGES, INDEX, OPENAPI, TABLE, parse_target
+from kvorum.rest.url_parsing import CHANGES, INDEX, OPENAPI, TABLE, RequestHead, parse_target
+from kvorum.rest.web_pages import WebPages
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
@@ -55,6 +58,8 @@ class RestApi(HttpServer):
             SINGLE_HEADERS if self.access is None else (*SINGLE_HEADERS, b"authorization")
         )
         self.put_ids = PutIdGenerator(driver.env.entropy)
+        self.checkpoints = Checkpoints(driver)
+        self._pages = WebPages(config.http_origins)
         # Each table has its own limit, so that an unavailable table does not slow down the others.
         self.call_limits = defaultdict[bytes, CallLimit](partial(CallLimit, driver.node))
         self.names = NodeNames(self._name_of)
@@ -91,9 +96,25 @@ class RestApi(HttpServer):
         )
 
     @override
+    def answer_rejection(
+        self, problem: HttpProblem, method: bytes, url: bytes, headers: Headers
+    ) -> HttpResponse:
+        return reconnect_response(problem, method, url, headers) or self.answer_problem(problem)
+
+    @override
+    def cors_fields(self, origin: bytes) -> bytes:
+        return self._pages.cors_fields(origin)
+
+    @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> HttpExchange:
+        if b"origin" in headers or b"sec-fetch-dest" in headers:
+            # A preflight has no credentials. It succeeds for any path, so that the page can read
+            # the error of the actual request.
+            preflight = self._pages.check(method, headers)
+            if preflight is not None:
+                return FixedExchange(connection, preflight)
         head = parse_target(url)
         head.api, head.connection = self, connection
         head.method, head.headers = method, headers
@@ -129,4 +150,15 @@ class RestApi(HttpServer):
         exchange = operation.make(head)
         if access is not None and head.caller is not None:
             exchange.pay = partial(access.count_bytes, head.caller)
+            if connection.queue or connection.paused or exchange.body_bytes_max:
+                # The request starts only after the earlier ones, such as an event stream, and once
+                # its body has arrived. That can take any length of time.
+                exchange.recheck = partial(self._recheck, head, need, self.driver.env.now)
         return exchange
+
+    def _recheck(self, head: RequestHead, need: RequiredRight, admitted_at: int) -> None:
+        access, caller = self.access, head.caller
+        if access is not None and caller is not None and self.driver.env.now != admitted_at:
+            raise_if_refused(access.refusal(caller, need))
+            if head.key:
+                raise_if_refused(access.key_refusal(caller, need, head.key))

@@ -61,6 +61,12 @@ class NodeRequest(HttpExchange):
             self._on_authorized(access, caller, message)
         connection.driver.node.submit(connection, encode(message)[LENGTH_BYTES:])
 
+    @override
+    def note_client(self) -> None:
+        access, connection = self.api.access, self.connection
+        if access is not None and connection.proven_name() is not None:
+            access.note_client(self._head.caller, connection.peer_name())
+
     def _on_authorized(self, access: Access, caller: Caller, message: Any) -> None:
         """Called before an authenticated user's control message is sent."""
 
@@ -144,6 +150,7 @@ class StreamedRequest(NodeRequest):
         if self.close or self.api.closing:
             self.close = True
         self._has_head = True
+        fields += self.cors_fields
         fields += b"Connection: close\r\n" if self.close else self.api.keep_alive_line
         self.connection.write(STATUS_LINES[200] + self.api.date_line() + fields + b"\r\n")
 

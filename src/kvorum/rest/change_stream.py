@@ -1,8 +1,8 @@
 """``GET /tables/NAME/changes``: the change feed of an atomic table, as server-sent events.
 
-An event id is a position in the feed, which a reader sends back in ``Last-Event-ID`` when it
-reconnects. Nodes know only the position after a whole batch of changes, so only the last change of
-a batch has an id. The request's headers select one of three kinds of response:
+An event id is a position in the feed (``event_ids.py``), which a reader sends back in
+``Last-Event-ID`` or in the URL. Nodes know only the position after a whole batch of changes, so
+only the last change of a batch has an id. The request's headers select one of three responses:
 
 - Without ``Accept: text/event-stream``, the response is one batch, followed by its id. Nothing is
   sent before the batch is complete, so that every error has its HTTP status.
@@ -16,23 +16,25 @@ An HTTP error closes an ``EventSource`` permanently, and the web page cannot rea
 kinds of errors are therefore reported with status 200:
 
 - If the changes after the position are no longer retained, or the position belongs to another
-  cluster, the response starts with an ``anew`` event, followed by all retained changes.
-- After a transient error, for example while a cluster is being recreated, the response tells the
+  table or cluster, the response starts with an ``anew`` event, followed by all retained changes.
+- After a transient error, such as an outage, a shutdown or a rate limit, the response tells the
   ``EventSource`` to reconnect a little later.
 """
 
-import zlib
 from abc import abstractmethod
-from typing import Final
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from kvorum.client.ops.requests import decode_failure
-from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET, THROTTLED
+from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET, THROTTLED, QuorumNotMet
 from kvorum.features.table_activity import WAKE_INTERVAL_US
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
+from kvorum.http.headers import Headers
 from kvorum.http.openapi_schemas import Bytes, Yes, bytes_document
 from kvorum.http.query_string import int_parameter, parse_query
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
@@ -42,9 +44,10 @@ from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest, StreamedRequest
+from kvorum.rest.checkpoints import Checkpoint, IssuedId, position_of
+from kvorum.rest.event_ids import EventId, parse_event_id
 from kvorum.rest.responses import problem_code
-from kvorum.rest.url_parsing import WAIT_SECONDS_MAX, RequestHead
-from kvorum.text_encoding import from_base64url, to_base64url
+from kvorum.rest.url_parsing import CHANGES, WAIT_SECONDS_MAX, RequestHead, parse_target
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.changes import NOW, OLDEST, Change, ChangesAnswer, ChangesQuery
@@ -55,6 +58,10 @@ RESTART_EVENT: Final = (
     b'event: anew\ndata: {"detail":"the changes after Last-Event-ID are no longer retained, or '
     b'the id is from another cluster; the feed restarts with the oldest retained change"}\n\n'
 )
+OTHER_TABLE_EVENT: Final = (
+    b'event: anew\ndata: {"detail":"the table was dropped and created again, or the id is from '
+    b'another table or cluster; the feed restarts with the oldest retained change"}\n\n'
+)
 # ``onmessage`` does not receive named events. The space after the colon is optional, and is left
 # out so that programs which take every line with "data: " for a change skip this event too.
 POSITION_EVENT: Final = b"event: position\ndata:{}\n"
@@ -63,10 +70,9 @@ POSITION_EVENT: Final = b"event: position\ndata:{}\n"
 HEARTBEAT: Final = b":\n"
 UNBUFFERED: Final = b"X-Accel-Buffering: no\r\n"  # Otherwise nginx would hold events back.
 NO_WAIT: Final = -1  # The request does not have the parameter ``wait``.
-TRANSIENT_STATUSES: Final = (429, 503)
-# The maximum length of a position in the change feed. It is enough for the Raft log indexes of
-# 65,536 partitions in decimal notation.
-POSITION_BYTES_MAX: Final = 2 << 20
+TRANSIENT_STATUSES: Final = (429, 500, 503, 504)
+RECONNECT_MS: Final = 1000  # The least pause before an ``EventSource`` retries after an error.
+T = TypeVar("T")
 
 
 class Changed(msgspec.Struct, forbid_unknown_fields=True):
@@ -97,28 +103,6 @@ def change_document(change: Change) -> Changed:
     return document
 
 
-def encode_position(position: list[int]) -> bytes:
-    """Encode a position in the change feed as an event id."""
-    return to_base64url(zlib.compress(b",".join([b"%d" % index for index in position])))
-
-
-def decode_position(text: bytes) -> list[int]:
-    """Decode an event id into a position. Raises ``HttpProblem`` if it is invalid."""
-    try:
-        decompressor = zlib.decompressobj()
-        indexes = decompressor.decompress(from_base64url(text), POSITION_BYTES_MAX)
-        position = [int(index) for index in indexes.split(b",")]
-        if not decompressor.eof or min(position) < 0 or max(position) >> 64:
-            raise ValueError("the position is truncated, or a log index is out of range")
-        return position
-    except (ValueError, zlib.error):
-        detail = (
-            "Last-Event-ID is not a valid event id; send an id exactly as you received it from "
-            "this table's change feed"
-        )
-        raise HttpProblem("bad_header", detail) from None
-
-
 def change_events(changes: list[Change]) -> list[bytes]:
     """Return the data line of each change. An empty line must follow it to complete the event."""
     return [b"data: %b\n" % msgspec.json.encode(change_document(change)) for change in changes]
@@ -126,30 +110,128 @@ def change_events(changes: list[Change]) -> list[bytes]:
 
 def change_feed_request(head: RequestHead) -> NodeRequest:
     """Return the exchange for the kind of response that a request asks for."""
-    if head.method == b"GET" and b"text/event-stream" in head.headers.get(b"accept", b""):
-        return EventStream(head)
-    return ChangeBatch(head)
+    return EventStream(head) if _wants_events(head.method, head.headers) else ChangeBatch(head)
+
+
+def reconnect_response(
+    problem: HttpProblem, method: bytes, url: bytes, headers: Headers
+) -> HttpResponse | None:
+    """Return the response that makes an ``EventSource`` retry, if its request is rejected for now.
+
+    Returns None for any other request or error.
+    """
+    if not (
+        _is_transient(problem.code) and _wants_events(method, headers) and _stays_open(headers)
+    ):
+        return None
+    try:
+        if parse_target(url).route != CHANGES:
+            return None
+    except HttpProblem:
+        return None
+    last_id = headers.get(b"last-event-id", b"")
+    return HttpResponse(200, FIELDS, _reconnect_lines(problem.detail, last_id, problem.wait_ms))
+
+
+def _wants_events(method: bytes, headers: Headers) -> bool:
+    return method == b"GET" and b"text/event-stream" in headers.get(b"accept", b"")
+
+
+def _stays_open(headers: Headers) -> bool:
+    caching = headers.get(b"cache-control", b"").lower()
+    return b"no-cache" in caching or b"no-store" in caching
+
+
+def _is_transient(code: str) -> bool:
+    return FAILURES[code].status in TRANSIENT_STATUSES
+
+
+def _reconnect_lines(reason: str, last_id: bytes, wait_ms: int = 0) -> bytes:
+    comment = " ".join(reason.split()).encode()
+    return b"retry: %d\n: %b\n\nid: %b\n\n" % (max(wait_ms, RECONNECT_MS), comment, last_id)
 
 
 class _FeedRequest(StreamedRequest):
     """Reads the change feed from the node, and recovers from a position that the node rejects."""
 
-    __slots__ = ("_has_restarted", "_last_id", "_position", "_until", "_wait_seconds")
+    __slots__ = (
+        "_checkpoint", "_given_id", "_is_canceled", "_is_id_current", "_last_id", "_position",
+        "_restart_event", "_until", "_wait_seconds",
+    )  # fmt: skip
 
     def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
-        parameters = parse_query(head.query, ("wait",))
+        parameters = parse_query(head.query, ("wait", "last_event_id"))
         self._wait_seconds = int_parameter("wait", parameters, 0, WAIT_SECONDS_MAX, NO_WAIT)
         self._until = self.connection.driver.env.now + max(self._wait_seconds, 0) * 1_000_000
-        # The newest event id that the reader has. Empty if it has none yet.
-        self._last_id = head.headers.get(b"last-event-id", b"")
-        self._position = decode_position(self._last_id) if self._last_id else [NOW]
-        # True if the node rejected the position, and the reader has not been told yet.
-        self._has_restarted = False
+        # The newest event id that the reader has. Empty if it has none yet. An ``EventSource``
+        # reconnects with its original URL, so the id in the header is the newer one.
+        in_header = head.headers.get(b"last-event-id", b"")
+        self._last_id = in_header or parameters.get("last_event_id", b"")
+        try:
+            self._given_id = parse_event_id(self._last_id) if self._last_id else EventId([NOW])
+        except ValueError:
+            raise HttpProblem(
+                "bad_header" if in_header else "bad_query",
+                f"{'Last-Event-ID' if in_header else 'last_event_id'} is not a valid event id; "
+                "send an id exactly as you received it from this table's change feed",
+            ) from None
+        self._position = self._given_id.numbers
+        self._checkpoint: Checkpoint | None = None  # The checkpoint to which the last id refers.
+        # The event ``anew``, if the feed has restarted and the reader has not been told yet.
+        self._restart_event = b""
+        self._is_canceled = False
+        # Whether ``_last_id`` names the table and stands for exactly ``_position``.
+        self._is_id_current = bool(self._given_id.table_id)
 
     @property
     def _has_time_left(self) -> bool:
         return self.connection.driver.env.now < self._until
+
+    @override
+    def waits_for_changes(self) -> bool:
+        return True
+
+    @override
+    def begin(self) -> None:
+        self._table = self.api.table_id(self._head.table)
+        given = self._given_id
+        if given.table_id not in (b"", self._table):
+            self._restart(OTHER_TABLE_EVENT)
+        elif given.checkpoint_key:
+            self.api.checkpoints.load(given.checkpoint_key, partial(self._resume, self._on_loaded))
+        else:
+            self._send_next()
+
+    def _resume(self, step: Callable[[T], None], result: T) -> None:
+        """Continue with a result of ``Checkpoints``, which may arrive after the request's end."""
+        if self._is_canceled:
+            return
+        try:
+            step(result)
+        except AssertionError:
+            raise
+        except Exception as error:
+            self.connection.on_fault(error)
+
+    @override
+    def cancel(self) -> None:
+        super().cancel()
+        self._is_canceled = True
+
+    def _on_loaded(self, checkpoint: Checkpoint | QuorumNotMet | None) -> None:
+        if isinstance(checkpoint, QuorumNotMet):
+            self._on_error(ControlRefused(0, QUORUM_NOT_MET, str(checkpoint)))
+        elif checkpoint is None or (position := position_of(self._given_id, checkpoint)) is None:
+            self._restart(RESTART_EVENT)
+        else:
+            self._position, self._checkpoint = position, checkpoint
+            self._send_next()
+
+    def _restart(self, event: bytes) -> None:
+        self._restart_event = event
+        self._position = [OLDEST]
+        self._send_next()
 
     @override
     def _send_next(self) -> None:
@@ -158,9 +240,29 @@ class _FeedRequest(StreamedRequest):
             wait_ms = 0  # Learn the position first, because a shutdown may end the wait.
         self._send(ChangesQuery(0, self._table, self._position, wait_ms))
 
+    def _identify(self, batch: ChangesAnswer) -> None:
+        """Find the event id for the position after a batch, and then pass the batch on."""
+        checkpoints, checkpoint = self.api.checkpoints, self._checkpoint
+        will_last = checkpoint is None or checkpoints.will_last(checkpoint)
+        if batch.position == self._position and self._is_id_current and will_last:
+            self._on_batch(batch, self._last_id)
+        else:
+            on_issued = partial(self._resume, partial(self._on_issued, batch))
+            checkpoints.issue(self._table, batch.position, checkpoint, on_issued)
+
+    def _on_issued(self, batch: ChangesAnswer, issued: IssuedId) -> None:
+        self._position, self._is_id_current = batch.position, not issued.is_fallback
+        if issued.is_fallback and self._last_id and self._until == NEVER:
+            # A proxy would refuse the long id, which would close the ``EventSource``. With its
+            # previous id, it only gets some changes twice if it reconnects.
+            self._on_batch(batch, self._last_id)
+            return
+        self._checkpoint = issued.checkpoint
+        self._on_batch(batch, issued.text)
+
     @abstractmethod
-    def _on_batch(self, batch: ChangesAnswer) -> None:
-        """Pass on the node's response, which may have no changes."""
+    def _on_batch(self, batch: ChangesAnswer, event_id: bytes) -> None:
+        """Pass on the node's response, which may have no changes, and the id that follows it."""
 
     def _on_error(self, refusal: ControlRefused) -> None:
         super().on_message(refusal)
@@ -168,7 +270,7 @@ class _FeedRequest(StreamedRequest):
     @override
     def on_message(self, message: Message) -> None:
         if isinstance(message, ChangesAnswer):
-            self._on_batch(message)
+            self._identify(message)
         elif isinstance(message, ControlRefused):
             self._on_refused(message)
         else:
@@ -176,15 +278,13 @@ class _FeedRequest(StreamedRequest):
 
     def _on_refused(self, refusal: ControlRefused) -> None:
         if refusal.code == BAD_REQUEST and self._position[0] >= 0:
-            self._has_restarted = True
-            # Retry from the oldest change. If the position was not the reason for the rejection,
-            # the node also rejects the retry, and that second error is reported.
-            self._position = [OLDEST]
-            self._send_next()
+            # If the position was not the reason for the rejection, the node also rejects the
+            # oldest position, and that second error is reported.
+            self._restart(RESTART_EVENT)
         elif self.api.closing and refusal.code == QUORUM_NOT_MET and self._position[0] >= 0:
             # The node is stopping. End the wait, so that the client continues on another node.
             self._until = 0
-            self._on_batch(ChangesAnswer(0, position=self._position, changes=[]))
+            self._on_batch(ChangesAnswer(0, position=self._position, changes=[]), self._last_id)
         elif refusal.code == THROTTLED and self._has_time_left and not self.api.closing:
             self._send_next()  # The node delays each request before it refuses it.
         else:
@@ -202,13 +302,13 @@ class ChangeBatch(_FeedRequest):
     __slots__ = ()
 
     @override
-    def _on_batch(self, batch: ChangesAnswer) -> None:
-        self._position = batch.position
-        if not batch.changes and not self._has_restarted and self._has_time_left:
+    def _on_batch(self, batch: ChangesAnswer, event_id: bytes) -> None:
+        self._last_id = event_id
+        if not batch.changes and not self._restart_event and self._has_time_left:
             self._send_next()
             return
-        start = RETRY + RESTART_EVENT if self._has_restarted else RETRY
-        end = b"id: %b\n\n" % encode_position(batch.position)
+        start = RETRY + self._restart_event
+        end = b"id: %b\n\n" % event_id
         self.finish(
             HttpResponse(200, FIELDS, start + b"\n".join([*change_events(batch.changes), end]))
         )
@@ -221,8 +321,7 @@ class EventStream(_FeedRequest):
 
     def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
-        caching = head.headers.get(b"cache-control", b"").lower()
-        self._stays_open = b"no-cache" in caching or b"no-store" in caching
+        self._stays_open = _stays_open(head.headers)
         if self._stays_open and self._wait_seconds == NO_WAIT:
             self._until = NEVER
         self._is_stalled = False  # True while the reader has not read the earlier events.
@@ -230,22 +329,27 @@ class EventStream(_FeedRequest):
     @override
     def begin(self) -> None:
         table = self.api.table_named(self._head.table.decode("latin-1"))
-        if self._last_id and table is None:
-            self._request_reconnect("the table does not exist")
-            return
-        if self._last_id and table is not None and table.resolution is Resolution.ATOMIC:
-            self._write(b"")  # The reader learns at once that it is connected.
+        if table is None:
+            voters = self.connection.driver.node.tables.voters
+            doubt = voters.doubt("the table cannot be looked up") if self._stays_open else None
+            if doubt is not None or self._last_id:
+                self._request_reconnect(str(doubt or "the table does not exist"))
+                return
+        elif self._last_id and table.resolution is Resolution.ATOMIC:
+            # The reader learns at once that it is connected. An id from the URL becomes its last
+            # id, so that it does not report an empty one with the changes that have no id.
+            is_in_url = not self._head.headers.get(b"last-event-id")
+            self._write(b"id: %b\n\n" % self._last_id if is_in_url else b"")
         super().begin()
 
     @override
-    def _on_batch(self, batch: ChangesAnswer) -> None:
+    def _on_batch(self, batch: ChangesAnswer, event_id: bytes) -> None:
         events = change_events(batch.changes)
-        if events or batch.position != self._position:
-            self._position, self._last_id = batch.position, encode_position(batch.position)
+        if events or event_id != self._last_id:
+            self._last_id = event_id
             last = events.pop() if events else POSITION_EVENT
             events.append(b"%bid: %b\n\n" % (last, self._last_id))
-        restart = RESTART_EVENT if self._has_restarted else b""
-        self._has_restarted = False
+        restart, self._restart_event = self._restart_event, b""
         data = restart + b"\n".join(events)
         is_complete = bool(batch.changes or restart) and not self._stays_open
         if is_complete or not self._has_time_left or self.api.closing:
@@ -271,9 +375,8 @@ class EventStream(_FeedRequest):
 
     @override
     def _on_error(self, refusal: ControlRefused) -> None:
-        if self._has_head or (
-            self._last_id and FAILURES[problem_code(refusal.code)].status in TRANSIENT_STATUSES
-        ):
+        will_retry = self._stays_open or self._last_id
+        if self._has_head or (will_retry and _is_transient(problem_code(refusal.code))):
             # If the error is permanent, the reader's next request gets its status.
             self._request_reconnect(refusal.text)
         else:
@@ -281,15 +384,14 @@ class EventStream(_FeedRequest):
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
-        if self._has_head:
+        if self._has_head or self._stays_open:
             self._request_reconnect(decode_failure(frame[LENGTH_BYTES:])[1])
         else:
             super().on_answer(number, frame)
 
     def _request_reconnect(self, reason: str) -> None:
         """End the response, and tell the ``EventSource`` to reconnect in one second."""
-        comment = " ".join(reason.split()).encode()
-        self._end(b"retry: 1000\n: %b\n\nid: %b\n\n" % (comment, self._last_id))
+        self._end(_reconnect_lines(reason, self._last_id))
 
     def _write(self, data: bytes, is_last: bool = False) -> None:
         if not self._has_head:

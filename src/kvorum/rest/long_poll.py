@@ -97,6 +97,10 @@ class WaitingGet(KeyGet):
         return answer.status == 304
 
     @override
+    def waits_for_changes(self) -> bool:
+        return True
+
+    @override
     def on_eof(self) -> None:
         """Respond immediately, because the client may have disconnected."""
         self._until = 0

@@ -52,9 +52,17 @@ from kvorum.wire.messages.tracing import TraceEvent
 
 OCTETS: Final = b"application/octet-stream"
 JSON: Final = b"application/json"
-# Stored values are untrusted, so browsers must not guess their content type and treat them as pages
-# of this server.
-VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\n"
+# Stored values are untrusted. A browser must not guess their content type, and must show a page or
+# an SVG image without running its scripts or submitting its forms.
+VALUE_TAIL: Final = (
+    b"X-Content-Type-Options: nosniff\r\nContent-Security-Policy: sandbox\r\n"
+    b"Cache-Control: no-cache\r\n"
+)
+# Any web page can include a script or a style sheet from another origin, and so learn its content.
+# Other types do not get this header, so that pages can still show stored images.
+CODE_TAIL: Final = VALUE_TAIL + b"Cross-Origin-Resource-Policy: same-origin\r\n"
+# Chromium's player for audio and video fetches the value again, which needs the value's origin.
+MEDIA_TAIL: Final = VALUE_TAIL.replace(b"sandbox", b"sandbox allow-same-origin")
 ETAG_BYTES: Final = 12
 # The ETag of a key without a value, unless the table is atomic. It does not depend on the context,
 # which changes when the key's tombstone is removed.
@@ -222,6 +230,20 @@ def _context_line(context: bytes) -> bytes:
     return b"X-Kvorum-Context: %b\r\n" % to_base64url(context)
 
 
+@lru_cache(CACHED_MAX)
+def _type_and_tail(content_type: bytes) -> tuple[bytes, bytes]:
+    """Return the content type to send, and the header lines that keep a browser from running it."""
+    # A content type that was stored through the native protocol may contain any bytes, including a
+    # line break that would end the header.
+    if not content_type or not is_plain(content_type):
+        return OCTETS, VALUE_TAIL
+    kind = content_type.lower()
+    if b"script" in kind or b"css" in kind:
+        return content_type, CODE_TAIL
+    is_media = kind.startswith((b"audio/", b"video/"))
+    return content_type, MEDIA_TAIL if is_media else VALUE_TAIL
+
+
 def _answer_one(
     context: bytes,
     etag: bytes,
@@ -231,15 +253,10 @@ def _answer_one(
     readers: bytes,
     condition: bytes | None,
 ) -> HttpResponse:
-    # A content type that was stored through the native protocol may contain any bytes, including a
-    # line break that would end the header.
-    safe_type = content_type if content_type and is_plain(content_type) else OCTETS
+    safe_type, tail = _type_and_tail(content_type)
     if condition is not None and etag_matches(condition, etag):
-        fields = b"ETag: %b\r\nCache-Control: no-cache\r\n%b%b" % (
-            etag,
-            _context_line(context),
-            readers,
-        )
+        # The tail also protects a value that the browser has cached from an earlier release.
+        fields = b"ETag: %b\r\n%b%b%b" % (etag, _context_line(context), readers, tail)
         if worth_compressing(b"Content-Type: " + safe_type, len(value)):
             # A 304 must have the same Vary header as the corresponding 200.
             fields += b"Vary: Accept-Encoding\r\n"
@@ -251,7 +268,7 @@ def _answer_one(
         b"X-Kvorum-Time: %b.%06dZ\r\n" % (_second_text(second), fraction) if clock else b"",
         to_base64url(context),
         readers,
-        VALUE_TAIL,
+        tail,
     )
     return HttpResponse(200, fields, value, True)
 

@@ -63,6 +63,7 @@ Make = Callable[[RequestHead], HttpExchange]
 _COMMON_CODES: Final = (
     "malformed", "bad_header", "request_timeout", "uri_too_long", "misdirected", "head_too_large",
     "expectation_failed", "unsupported", "overloaded", "stopping", "internal_error",
+    "page_not_allowed",
 )  # fmt: skip
 
 
@@ -303,10 +304,11 @@ _FOUND: Final[Document] = {
 }
 _FEED_DESCRIPTION: Final = (
     "A stream of events. The data of each change event is a `Changed` document. An event named "
-    "`anew` means that the feed could not continue at Last-Event-ID. The feed then restarts "
-    "with the oldest retained change. An event named `position` only carries an id. The response "
-    "stays open if the request has `Accept: text/event-stream` and `Cache-Control: no-cache`, as "
-    "that of an EventSource does. Otherwise it ends after one batch of changes."
+    "`anew` means that the feed could not continue at the given id, or that the table was dropped "
+    "and created again. The feed then restarts with the oldest retained change. An event named "
+    "`position` only carries an id. The response stays open if the request has "
+    "`Accept: text/event-stream` and `Cache-Control: no-cache`, as that of an EventSource does. "
+    "Otherwise it ends after one batch of changes."
 )
 _STORED: Final[Document] = {
     "204": {
@@ -373,11 +375,16 @@ _FEED_PARAMETERS: Final = (
         "Wait up to this many seconds for a change. By default the response is sent immediately. "
         "A response that stays open ends after this time, and by default never.",
     ),
+    query(
+        "last_event_id",
+        schema_of(str),
+        "Like the header Last-Event-ID, which a web page cannot set. The header takes precedence.",
+    ),
     _header(
         "Last-Event-ID",
         schema_of(str),
-        "The id of the last event that was received. The feed continues after it. Without this "
-        "header, the feed starts at the current time.",
+        "The id of the last event that was received. The feed continues after it. Without an id, "
+        "the feed starts at the current time.",
     ),
 )
 _TABLE_ID: Final = query(

@@ -1,15 +1,22 @@
 """Tests for the change feed of an atomic table, served as server-sent events."""
 
 import json
+import re
 from typing import Any
 
 import pytest
 
 from kvorum.features.atomic.change_reader import READ_BYTES
 from kvorum.features.table_activity import WAKE_INTERVAL_US
+from kvorum.model.quorum import Resolution
+from kvorum.model.rate_limits import REQUESTS
+from kvorum.model.tables import TableSettings
+from kvorum.model.users import OWNER, AccessLevel
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
-from kvorum.rest.change_stream import encode_position
+from kvorum.rest.event_ids import EventId
 from tests.support.fakes.http_node import Client, HttpNode, parse_replies, problem, request
+from tests.support.fakes.recording import OneNode
+from tests.support.fakes.secure_node import SecureNode, basic
 from tests.support.processes.http import HttpResponse
 
 CHANGES = "/tables/seats/changes"
@@ -107,7 +114,7 @@ def test_change_feed_rejects_invalid_table_or_last_event_id() -> None:
         reply = client.ask("GET", CHANGES, Last_Event_ID=wrong)
         assert problem(reply)["code"] in ("bad_header", "bad_request")
     for row in (-1, 1 << 64):
-        reply = client.ask("GET", CHANGES, Last_Event_ID=encode_position([row]).decode())
+        reply = client.ask("GET", CHANGES, Last_Event_ID=EventId([row]).encode().decode())
         assert problem(reply)["code"] == "bad_header"
 
 
@@ -121,7 +128,7 @@ def test_feed_position_from_another_cluster_restarts_the_feed_with_a_reset_event
     # A position in the future, as from a cluster whose clock is ahead.
     later = http.one.env.wall + 3600 * SECOND_US
     for other in ([1] * partitions, [later] * partitions, [1] * (partitions + 1)):
-        reply = client.ask("GET", CHANGES, Last_Event_ID=encode_position(other).decode())
+        reply = client.ask("GET", CHANGES, Last_Event_ID=EventId(other).encode().decode())
         (reset_event, change), last = events_of(reply)
         assert b"event: anew\ndata: " in reply.body
         assert "another cluster" in reset_event["detail"]
@@ -129,7 +136,7 @@ def test_feed_position_from_another_cluster_restarts_the_feed_with_a_reset_event
         assert events_of(client.ask("GET", CHANGES, Last_Event_ID=last)) == ([], last)
 
 
-def test_event_stream_stays_empty_until_its_missing_table_is_recreated() -> None:
+def test_event_stream_stays_empty_while_its_table_is_missing_and_announces_the_new_one() -> None:
     http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     _, last = events_of(client.ask("GET", CHANGES))
@@ -141,8 +148,12 @@ def test_event_stream_stays_empty_until_its_missing_table_is_recreated() -> None
     assert events_of(client.ask("GET", CHANGES, **reconnect_headers)) == ([], last)
     client.ask("PUT", "/tables/seats", SEATS, Content_Type="application/json")
     put(http, client, "12A", b"ben")
-    changes, _ = events_of(client.ask("GET", CHANGES, **reconnect_headers))
-    assert [change["value"]["text"] for change in changes] == ["ben"]
+    reply = client.ask("GET", CHANGES, **reconnect_headers)
+    (announcement, change), last = events_of(reply)
+    assert b"event: anew\ndata: " in reply.body
+    assert "dropped" in announcement["detail"]
+    assert change["value"]["text"] == "ben"
+    assert events_of(client.ask("GET", CHANGES, Last_Event_ID=last)) == ([], last)
 
 
 def test_waiting_request_ends_with_its_position_when_the_node_stops() -> None:
@@ -263,7 +274,7 @@ def test_event_source_that_stops_reading_gets_no_further_batch_until_it_continue
 def test_open_stream_restarts_after_a_position_from_another_cluster() -> None:
     http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
-    other = encode_position([1] * http.one.ring.partitions).decode()
+    other = EventId([1] * http.one.ring.partitions).encode().decode()
     reader = http.client().send(request("GET", CHANGES, Last_Event_ID=other, **EVENT_SOURCE))
     end_pause(http)
     put(http, client, "12B", b"ben")
@@ -296,3 +307,56 @@ def test_event_source_gets_the_status_of_a_permanent_error() -> None:
     for headers in (EVENT_SOURCE, EVENT_SOURCE | {"Last_Event_ID": last}):
         assert client.ask("GET", "/tables/default/changes", **headers).status == 400
     assert client.ask("GET", "/tables/none/changes", **EVENT_SOURCE).status == 404
+
+
+def test_id_in_the_url_resumes_the_feed_unless_the_header_has_one() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    _, first = events_of(client.ask("GET", CHANGES))
+    put(http, client, "12A", b"ann")
+    url = f"{CHANGES}?last_event_id={first}"
+    (change,), second = events_of(client.ask("GET", url))
+    assert change["key"] == {"text": "12A"}
+    assert events_of(client.ask("GET", url, Last_Event_ID=second)) == ([], second)
+    assert events_of(client.ask("GET", f"{CHANGES}?last_event_id=")) == ([], second)
+    assert problem(client.ask("GET", f"{CHANGES}?last_event_id=x%0Ay"))["code"] == "bad_query"
+    written = http.client().send(request("GET", url, **EVENT_SOURCE)).transport.written
+    assert written.index(f"id: {first}\n\n".encode()) < written.index(b"data: ")
+
+
+def assert_told_to_retry(reply: HttpResponse, cause: str) -> None:
+    assert events_of(reply)[0] == []
+    assert int(re.findall(rb"retry: (\d+)", reply.body)[-1]) >= 1000
+    assert cause.encode() in reply.body
+
+
+def test_new_event_source_is_told_to_retry_while_the_other_replicas_are_down() -> None:
+    http = HttpNode(OneNode(count=3, n=3, durable=False))
+    registry = http.one.node.registry
+    registry.merge(TableSettings("seats", b"seats...", 2, 2, Resolution.ATOMIC, sloppy=False))
+    browser = http.client().send(request("GET", CHANGES, **EVENT_SOURCE))
+    program = http.client().send(request("GET", CHANGES, **EVENT_READER))
+    http.one.advance(30 * SECOND_US)
+    assert_told_to_retry(*browser.take_now(), "unavailable")
+    assert problem(*program.take_now())["code"] == "quorum_not_met"
+
+
+def test_event_source_is_told_to_retry_by_a_node_that_is_stopping() -> None:
+    http, _ = node_with_atomic_table()
+    http.api.refuse()
+    assert_told_to_retry(http.client().ask("GET", CHANGES, **EVENT_SOURCE), "stopping")
+    assert http.client().ask("GET", CHANGES, **EVENT_READER).status == 503
+    assert http.client().ask("GET", "/tables", **EVENT_SOURCE).status == 503
+
+
+def test_event_source_is_told_to_retry_over_its_rate_limit_but_not_without_the_right() -> None:
+    node = SecureNode()
+    node.client().ask("PUT", "/tables/seats", SEATS, authorization=basic(OWNER))
+    node.change_user("shop", {"seats": AccessLevel.READ})
+    node.change_user("other", {"default": AccessLevel.READ})
+    node.change_user("shop", {REQUESTS: 1}, "set")
+    shop = {"authorization": basic("shop")}
+    assert [node.client().ask("GET", "/tables", **shop).status for _ in "12"] == [200, 429]
+    assert_told_to_retry(node.client().ask("GET", CHANGES, **shop, **EVENT_SOURCE), "limit")
+    reply = node.client().ask("GET", CHANGES, authorization=basic("other"), **EVENT_SOURCE)
+    assert reply.status == 403

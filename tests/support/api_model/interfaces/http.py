@@ -237,10 +237,15 @@ class Http(Interface):
             raise Unsupported
         return self._feed(f"/tables/{table}/changes", codec, timeout_seconds)
 
+    def _feed_position(self, event_id):
+        """Return the headers and the parameters with which a feed continues after an event."""
+        return {"Last-Event-ID": event_id}, {}
+
     @contextmanager
     def _feed(self, path, codec, seconds):
         def read(position, **query):
-            headers = {"Last-Event-ID": position} if position else {}
+            headers, in_url = self._feed_position(position) if position else ({}, {})
+            query |= in_url
             lines = self._send("GET", path, None, headers, **query)[1].decode().splitlines()
             fields = [line.partition(": ")[::2] for line in lines]
             return [json.loads(text) for name, text in fields if name == "data"], dict(fields)["id"]
@@ -298,6 +303,9 @@ class CarefulHttp(Http):
         if self._type_of(place.table) == "atomic" and context in self._etags:
             return self._if_match(context)
         return super()._condition(method, place, context)
+
+    def _feed_position(self, event_id):
+        return {}, {"last_event_id": event_id}
 
     def _rows(self, table, limit=None, **query):
         rows, cursor = [], None
