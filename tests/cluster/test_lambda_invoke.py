@@ -63,6 +63,29 @@ def test_json_result_is_a_success(body):
     assert requests == [("/2015-03-31/functions/function/invocations", EVENT)]
 
 
+@pytest.mark.parametrize("body", [b"", b"done"])
+def test_response_without_json_is_a_success_unless_it_may_be_a_timeout_in_sam(body):
+    with invoke_api(200, body) as (url, _):
+        assert InvokedFunction(invoke_url(url), 60).invoke(EVENT) is None
+        named = invoke_url(f"{url}/2015-03-31/functions/Orders/invocations")
+        assert InvokedFunction(named, 60, allows_no_result=True).invoke(EVENT) is None
+        with pytest.raises(Rejected, match="--allow-no-result"):
+            InvokedFunction(named, 60).invoke(EVENT)
+
+
+def test_trigger_can_allow_a_named_function_to_return_nothing():
+    with dynamodb_node() as node, resource_at(node.endpoint_url) as dynamodb:
+        create(dynamodb, "orders", StreamSpecification=STREAM).put_item(Item={"id": "a"})
+        with invoke_api(200, b"") as (url, requests):
+            result = command(
+                *("trigger", "ship", "--table", "dynamodb.orders", "--nodes", node.address),
+                *("--format", "lambda", "--url", f"{url}/2015-03-31/functions/Ship/invocations"),
+                *("--allow-no-result", "--until-idle"),
+            )
+    assert result.out.splitlines()[-1] == "changes handled: 1; dead letters: 0", result.err
+    assert len(requests) == 1
+
+
 def test_url_can_name_a_function():
     path = "/2015-03-31/functions/Stack/Orders/invocations"
     assert invoke_url(f"http://127.0.0.1:3001{path}").path == path
@@ -76,13 +99,23 @@ def test_url_can_name_a_function():
         (200, b'{"message": "odd"}', {"x-amz-function-error": "Unhandled"}, Rejected, "odd"),
         (200, b"{}", {"Error-Type": "Function.Unknown"}, Rejected, "failed"),
         (200, b"Task timed out after 3.00 seconds", {}, Rejected, "timed out"),
-        (200, b"", {}, Rejected, "empty"),
+        (200, b"", {"Content-Length": "99"}, Rejected, "incomplete"),
+        (200, b"", {"X-Amz-Function-Error": "Unhandled"}, Rejected, "failed"),
+        (200, b'{"batchItemFail', {}, Rejected, "invalid JSON"),
         (200, b'{"batchItemFail', {"Content-Length": "99"}, Rejected, "batchItemFail"),
         (202, b"null", {}, Rejected, "202"),
         (500, b'{"Type": "Service"}', {}, Rejected, "500"),
         (502, EXIT_ERROR, {}, Rejected, "Runtime.ExitError"),
         (502, b"", {}, Unavailable, "502"),
         (404, b'{"Message": "Function not found"}', {}, kvorum.Later, "not found"),
+        (400, b"", {}, kvorum.Later, "400"),
+        (
+            501,
+            b'{"Type": "LocalService", "Message": "no container"}',
+            {},
+            kvorum.Later,
+            "container",
+        ),
         (429, b"", {}, kvorum.Later, "429"),
     ],
 )

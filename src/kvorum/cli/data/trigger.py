@@ -113,6 +113,12 @@ class TargetOptions(NamedTuple):
         "With `--format lambda`, deliver only the records that match this Lambda filter pattern. "
         "Can be repeated, and a record must then match one of the patterns.",
     ] = None
+    allow_no_result: Annotated[
+        bool,
+        "--allow-no-result",
+        "With `--format lambda` and a --url that names a function, count a response without JSON "
+        "as a success. `sam local start-lambda` may report a timeout in the same way.",
+    ] = False
 
 
 def trigger(
@@ -151,6 +157,8 @@ def trigger(
     """
     if target.filters and target.format != "lambda":
         raise UsageError("--filter applies to Lambda events, so it needs --format lambda")
+    if target.allow_no_result and not (target.url and target.format == "lambda"):
+        raise UsageError("--allow-no-result applies only to --format lambda with --url")
     flush_each_line()
     with ExitStack() as stack:
         if target.format == "lambda" and target.call:
@@ -196,7 +204,7 @@ def _invoke_api(options: TargetOptions) -> Callable[[Source], Target]:
     if options.secret_file:
         raise UsageError("--secret-file applies only to a webhook, so omit it or --format lambda")
     filters = compile_filters(options.filters or [])
-    function = InvokedFunction(invoke_url(options.url), options.timeout)
+    function = InvokedFunction(invoke_url(options.url), options.timeout, options.allow_no_result)
     return lambda source: LambdaTarget(function, source, filters)
 
 

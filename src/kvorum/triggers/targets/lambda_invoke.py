@@ -8,10 +8,12 @@ The handler        Runtime interface emulator                ``sam local start-l
 =================  ========================================  ====================================
 raises an error    200, JSON with ``errorType``              the same, mostly with the header
 times out          200, the text ``Task timed out after``    200, that text or an empty body
+returns nothing    200, ``null`` or an empty body            the same
 exits or crashes   502, JSON with ``errorType`` or no body   200, the same body
 =================  ========================================  ====================================
 
-A call therefore succeeds only if its response is JSON that does not describe an error.
+With ``sam``, a response without JSON can therefore mean either success or a timeout. It counts as
+a failure unless the user allows it, because a wrong guess would lose changes.
 """
 
 import json
@@ -29,12 +31,15 @@ from kvorum.triggers.targets.lambda_handler import LambdaFunction
 from kvorum.triggers.targets.target import Rejected, Unavailable
 
 INVOKE_PATH: Final = "/2015-03-31/functions/{}/invocations"
+EMULATOR_PATH: Final = INVOKE_PATH.format("function")
+TIMED_OUT: Final = b"Task timed out after"
 # Lambda's limit for an event and for a result. The emulator silently truncates a larger event.
 PAYLOAD_BYTES_MAX: Final = 6 * 1024 * 1024
 # The longest timeout that a Lambda function can have, and a minute for starting its container.
 CALL_SECONDS_MAX: Final = 16 * 60
-# The statuses that mean a wrong URL or throttling, and so say nothing about the event.
-NOT_INVOKED: Final = frozenset((401, 403, 404, 405, 429))
+# The statuses that mean a wrong URL, throttling, a busy emulator (400) or a container that ``sam``
+# cannot create (501), and so say nothing about the event.
+NOT_INVOKED: Final = frozenset((400, 401, 403, 404, 405, 429, 501))
 # The emulator sends the second header if it runs several calls at once.
 ERROR_HEADERS: Final = ("X-Amz-Function-Error", "Error-Type")
 ERROR_FIELDS: Final = ("errorType", "errorMessage")
@@ -45,7 +50,7 @@ def invoke_url(text: str) -> TargetUrl:
     """Parse the URL of a function. Without a path, it names the emulator's only function."""
     url = TargetUrl.parse(text)
     if url.path == "/":
-        return url._replace(path=INVOKE_PATH.format("function"))
+        return url._replace(path=EMULATOR_PATH)
     if not re.search(INVOKE_PATH.format("[^?]+") + r"(\?|$)", url.path):
         raise BadRequest(
             "with --format lambda, the URL must be that of Lambda's Invoke API, which ends with "
@@ -57,7 +62,10 @@ def invoke_url(text: str) -> TargetUrl:
 class InvokedFunction(LambdaFunction):
     """A function behind the Invoke API. Requests are not signed, so AWS itself refuses them."""
 
-    def __init__(self, url: TargetUrl, timeout_seconds: float) -> None:
+    def __init__(
+        self, url: TargetUrl, timeout_seconds: float, allows_no_result: bool = False
+    ) -> None:
+        self._allows_no_result = allows_no_result or url.path == EMULATOR_PATH
         self._endpoint = HttpEndpoint(url, timeout_seconds)
         self._timeout_seconds = timeout_seconds
 
@@ -78,7 +86,8 @@ class InvokedFunction(LambdaFunction):
         try:
             headers = {"X-Amz-Invocation-Type": "RequestResponse"}
             with self._endpoint.post(body, headers, wait_seconds) as response:
-                result = _result_of(response, response.read(PAYLOAD_BYTES_MAX))
+                content = response.read(PAYLOAD_BYTES_MAX)
+                result = _result_of(response, content, self._allows_no_result)
         finally:
             warning.cancel()
         if time.monotonic() - began_at > self._timeout_seconds:
@@ -96,7 +105,7 @@ class InvokedFunction(LambdaFunction):
         )
 
 
-def _result_of(response: HTTPResponse, body: bytes) -> object:
+def _result_of(response: HTTPResponse, body: bytes, allows_no_result: bool) -> object:
     """Return the handler's result. Raises as ``Target.deliver`` does."""
     try:
         document = json.loads(body)
@@ -113,11 +122,16 @@ def _result_of(response: HTTPResponse, body: bytes) -> object:
         raise Unavailable(problem) if response.status in UNAVAILABLE else Rejected(problem)
     if any(map(response.getheader, ERROR_HEADERS)):
         raise Rejected(f"the handler has failed: {quoted}")
-    if not body:
+    if document is not NOT_JSON:
+        return document
+    if TIMED_OUT in body:
+        raise Rejected(f"the handler has failed: {quoted}")
+    # The missing part of a response, or a damaged object, may have listed failed records.
+    if response.length or body.lstrip().startswith(b"{"):
+        raise Rejected(f"the handler's result is incomplete or invalid JSON: {quoted}")
+    if not allows_no_result:
         raise Rejected(
-            "the response is empty, as after a timeout or crash of the handler; a handler that "
-            "succeeds must return JSON, such as null"
+            f"the response is {f'not JSON ({quoted})' if body else 'empty'}, which in sam can "
+            "mean a timeout or crash; if the handler returns nothing, pass --allow-no-result"
         )
-    if document is NOT_JSON:
-        raise Rejected(f"the handler has not returned JSON: {quoted}")
-    return document
+    return None
