@@ -46,7 +46,7 @@ from kvorum.dynamodb.store.index_types import (
     IndexEntry,
     IndexKeys,
 )
-from kvorum.dynamodb.store.vector_entries import check_vector
+from kvorum.dynamodb.store.vector_entries import charged_size, check_vector
 from kvorum.dynamodb.store.work_estimate import is_long_work
 from kvorum.errors import BAD_CONTEXT, CONFLICT
 from kvorum.features.atomic.key_turns import Unprepared
@@ -243,7 +243,7 @@ class _WriteEvaluation:
             answer["Attributes"] = attributes
         wanted = self.write.return_consumed_capacity
         if wanted is not None:
-            size = max([size_of(item) for item in (self.old, new) if item] or [0])
+            size = max(charged_size(self.old, self.indexes), charged_size(new, self.indexes))
             units = {
                 index.name: (index.is_global, self._units_in(index, new))
                 for index in self.indexes
@@ -283,7 +283,8 @@ class _WriteEvaluation:
         for index in [index for index in self.indexes if index.vector is not None]:
             before, after = index.project(self.old), index.project(new)
             if before != after:
-                usage[index.name] = vector_bytes(max(size_of(before or {}), size_of(after or {})))
+                size = max(charged_size(before, [index]), charged_size(after, [index]))
+                usage[index.name] = vector_bytes(size)
         return usage
 
     def _units_in(self, index: IndexKeys, new: Item | None) -> float:

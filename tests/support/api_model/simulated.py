@@ -57,7 +57,7 @@ def _error_of(failure):
     if failure.is_uncertain and failure.name != "ResourceInUseException":
         return OutcomeUnknown(str(failure))
     # A read waits for a backfill, which only a fault can delay for so long.
-    if "Cannot read from backfilling" in str(failure):
+    if " backfilling " in str(failure):
         return OutcomeUnknown(str(failure))
     if failure.name == "ResourceNotFoundException":
         return UnknownTable(str(failure))

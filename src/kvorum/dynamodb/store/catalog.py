@@ -343,8 +343,7 @@ class DynamoTable:
                         " failover, and may lack items until then. Try again later",
                     )
                 if not index.is_filled:
-                    kind = "global secondary" if index.keys.vector is None else "vector"
-                    raise invalid(f"Cannot read from backfilling {kind} index: {name}")
+                    raise backfilling(name, is_vector=index.keys.vector is not None)
                 return index
         raise invalid(f"The table does not have the specified index: {name}")
 
@@ -353,6 +352,11 @@ def _decoded(version: int, stored: bytes) -> TableRecord:
     record = msgspec.json.decode(stored, type=TableRecord)
     record.version = version
     return record
+
+
+def backfilling(index: str, is_vector: bool) -> Failure:
+    action = "search backfilling vector" if is_vector else "read from backfilling global secondary"
+    return invalid(f"Cannot {action} index: {index}")
 
 
 def not_found(name: str = "") -> Failure:

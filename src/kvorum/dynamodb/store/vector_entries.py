@@ -10,13 +10,14 @@ attribute spreads its entries over a few *shards*, and the partition key is the 
 """
 
 import struct
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 from xxhash import xxh3_128_digest
 
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
-from kvorum.dynamodb.schema.attribute_values import Item, Value, type_of
+from kvorum.dynamodb.schema.attribute_values import Item, Value, size_of, type_of
 from kvorum.dynamodb.schema.key_encoding import HASH_BYTES_MAX
 from kvorum.dynamodb.store.index_types import IndexKeys, VectorKeys
 
@@ -85,6 +86,21 @@ def content_of(keys: VectorKeys, item: Item) -> bytes | None:
             filters[name] = item[name]
     vector = packed(components)
     return None if vector is None else vector + _encode(filters)
+
+
+def charged_size(item: Item | None, indexes: Sequence[IndexKeys]) -> int:
+    """Return the size for which a write is charged, in which indexed vectors count as floats."""
+    if item is None:
+        return 0
+    vectors = {
+        keys.attribute: len(keys.attribute.encode()) + keys.dimensions * FLOAT_BYTES
+        for keys in (index.vector for index in indexes)
+        if keys is not None and len(item.get(keys.attribute, {}).get("L", ())) == keys.dimensions
+    }
+    if not vectors:
+        return size_of(item)
+    others = {name: value for name, value in item.items() if name not in vectors}
+    return size_of(others) + sum(vectors.values())
 
 
 def shard_key(number: int) -> bytes:

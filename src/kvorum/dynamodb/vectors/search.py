@@ -9,6 +9,7 @@ during the call.
 
 import re
 from bisect import bisect_right, insort
+from collections.abc import Mapping
 from functools import partial
 from math import isfinite
 from typing import Any, Final, NamedTuple
@@ -75,8 +76,12 @@ class _Result(NamedTuple):
     item: bytes  # The JSON of the attributes to return.
 
 
-def search_vectors(call: ApiCall) -> Steps[bytes]:
-    """Handle SearchVectors."""
+def search_vectors(call: ApiCall, old_items: Mapping[bytes, bytes | None] = {}) -> Steps[bytes]:
+    """Handle SearchVectors.
+
+    Strict mode passes ``old_items``, which replace the stored items. Each is the JSON of an item,
+    or None to hide the item, by the digest of its key.
+    """
     request = yield from call.compute(call.body, partial(_checked, call.body))
     members = request.members
     table = yield from call.api.catalog.find(
@@ -84,6 +89,7 @@ def search_vectors(call: ApiCall) -> Steps[bytes]:
     )
     index = yield from index_of(call, table, members.index_name, "SearchVectors")
     search = _Search(call, table, index, request)
+    search.replace(old_items)
     yield from search.run()
     return (yield from search.respond())
 
@@ -157,6 +163,12 @@ class _Search:
                 f" not project [{', '.join(missing)}]"
             )
 
+    def replace(self, old_items: Mapping[bytes, bytes | None]) -> None:
+        for digest, json in old_items.items():
+            self._examined[digest] = None
+            if json is not None:
+                self._add(self._result_of(json, (0.0, digest, b"")))  # No entry has its rank.
+
     def run(self) -> Steps[None]:
         call, queries = self._call, self._first_queries()
         if call.node.key_observers:
@@ -227,10 +239,13 @@ class _Search:
                         result = yield from call.compute(
                             value, partial(self._result_of, value, candidate)
                         )
-                        if result is not None:
-                            insort(self._results, result)
-                            del self._results[self._top_k :]
+                        self._add(result)
                     self._examined[digest] = None
+
+    def _add(self, result: _Result | None) -> None:
+        if result is not None:
+            insort(self._results, result)
+            del self._results[self._top_k :]
 
     def _result_of(self, value: bytes, candidate: Candidate) -> _Result | None:
         """Judge an item by its current attributes, which may differ from those of the entry."""

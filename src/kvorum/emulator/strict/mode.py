@@ -10,8 +10,8 @@ from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.runtime import Steps
-from kvorum.dynamodb.schema.request_types import UpdateTable
-from kvorum.dynamodb.schema.request_validation import decode
+from kvorum.dynamodb.schema.request_types import SearchVectors, UpdateTable
+from kvorum.dynamodb.schema.request_validation import decode, table_named
 from kvorum.emulator import unprocessed
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
@@ -38,6 +38,7 @@ from kvorum.emulator.strict.new_tables import NewTables
 from kvorum.emulator.strict.pages import Pages, StrictPage
 from kvorum.emulator.strict.stale_gets import show_old_images
 from kvorum.emulator.strict.stale_reads import StaleReads
+from kvorum.emulator.strict.stale_searches import stale_response
 from kvorum.emulator.trial import Trial
 from kvorum.protocol.node import Node
 
@@ -107,6 +108,8 @@ class StrictCall:
             items = yield from read_call(call, name)
             if items is not None:
                 return (yield from self._run_on_items(call, items, operation))
+        elif name == "SearchVectors":
+            return (yield from self._search(call, operation))
         elif name == "GetRecords":
             if Behavior.EMPTY_STREAM_PAGES in self._behaviors:
                 return (yield from stream_pages.get_records(call, operation, self._explainer))
@@ -144,10 +147,25 @@ class StrictCall:
         elif is_strict and name in ("CreateTable", "RestoreTableFromBackup"):
             new_tables.add(self._explainer, table)
         elif is_strict and name == "UpdateTable":
-            for update in decode(UpdateTable, body).global_secondary_index_updates or ():
-                if update.create is not None:
-                    new_tables.add(self._explainer, table, update.create.index_name)
+            request = decode(UpdateTable, body)
+            created = [one.create for one in request.global_secondary_index_updates or ()]
+            vectors = [one.create for one in request.vector_index_updates or ()]
+            for index in (*created, *vectors):
+                if index is not None:
+                    new_tables.add(self._explainer, table, index.index_name)
         return response
+
+    def _search(self, call: ApiCall, operation: Operation) -> Steps[bytes]:
+        with without_client(call):
+            response = yield from operation(call)  # This also validates the request.
+            request = decode(SearchVectors, call.body)
+            if Behavior.NEW_TABLES in self._behaviors:
+                table = table_named(request.table_name)
+                self._mode.new_tables.check_search(table, request.index_name, self._explainer)
+            if Behavior.STALE_INDEXES not in self._behaviors:
+                return response
+            stale = self._mode.stale
+            return (yield from stale_response(call, request, response, stale, self._explainer))
 
     def _run_on_items(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
         if Behavior.NEW_TABLES in self._behaviors:

@@ -5,8 +5,8 @@ A description never reports that state, because boto3's waiter would then sleep 
 
 from typing import Final, NamedTuple
 
-from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
-from kvorum.dynamodb.store.catalog import not_found
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
+from kvorum.dynamodb.store.catalog import backfilling, not_found
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import ItemCall
@@ -29,7 +29,7 @@ class _Creation(NamedTuple):
 
 
 class NewTables:
-    """The tables and global indexes that are not active yet."""
+    """The tables, global indexes and vector indexes that are not active yet."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -63,7 +63,14 @@ class NewTables:
             if self._refuses(user, f"{items.name} on {table}", table):
                 raise not_found()
             if index and self._refuses(user, items.subject, table, index):
-                raise invalid(f"Cannot read from backfilling global secondary index: {index}")
+                raise backfilling(index, is_vector=False)
+
+    def check_search(self, table: str, index: str, user: Explainer) -> None:
+        """Raise ``Failure`` if a SearchVectors uses a table or index that is not active."""
+        if self._refuses(user, f"SearchVectors on {table}", table):
+            raise not_found()
+        if self._refuses(user, f"SearchVectors on {table}", table, index):
+            raise backfilling(index, is_vector=True)
 
     def _refuses(self, user: Explainer, subject: str, table: str, index: str = "") -> bool:
         """Return whether a call must fail, and blame the line that should have waited."""

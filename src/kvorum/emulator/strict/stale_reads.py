@@ -98,7 +98,8 @@ def explain_stale(
     problem = f"{subject} returned the state before the last write"
     advice = "pass ConsistentRead=True"
     if behavior is Behavior.STALE_INDEXES:
-        advice = "global indexes are eventually consistent, so repeat the read, or read the table"
+        kind = "global" if index is None or index.keys.vector is None else "vector"
+        advice = f"{kind} indexes are eventually consistent, so repeat the read, or read the table"
     kinds = {bool(reader.trial) and reader.is_other_call(image.writer) for image in images}
     for is_between_calls in sorted(kinds):
         reader.misbehave(behavior, problem, advice, (), is_between_calls)
@@ -122,8 +123,13 @@ class StaleReads:
         return {} if lag is None else lag.images
 
     def position(self, table: DynamoTable, index: SecondaryIndex | None, item: Item) -> bytes:
-        """Return the engine key of an item in a table or index, or b"" if the index lacks it."""
+        """Return the engine key of an item in a table or index, or b"" if the index lacks it.
+
+        A vector index has no order, so its positions are the digests of the items' keys.
+        """
         key = table.schema.key_in(item)
+        if index is not None and index.keys.vector is not None:
+            return b"" if index.keys.project(item) is None else digest_of(key)
         entry = key if index is None else index_entry_key(index.schema, item, digest_of(key))
         engine_key = self._node.requests.locator.engine_key
         return b"" if entry is None else engine_key((index or table).id, *entry)

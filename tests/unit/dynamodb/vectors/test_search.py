@@ -185,14 +185,15 @@ def test_response_above_the_size_limit_is_refused(monkeypatch):
     assert docs.ids((0, 0), ProjectionExpression="id") == ["a"]
 
 
-def test_consumed_capacity_is_reported_in_bytes():
-    docs, vector = VectorTable(vector_index(dimensions=512)), [1] * 512
+@pytest.mark.parametrize("component", [1, 0.012345678901234567])
+def test_consumed_capacity_counts_four_bytes_for_each_dimension(component):
+    docs, vector = VectorTable(vector_index(dimensions=512)), [component] * 512
     options = {"ReturnConsumedCapacity": "INDEXES"}
     put = {"TableName": NAME, "Item": item("a", vector)}
-    size = len("ida" + "vector") + 3 + 512 * 3
+    size = len("ida" + "vector") + 512 * 4
     usage = {INDEX: {"VectorWriteRequestBytes": size}}
     consumed = docs.client.put_item(**put, **options)["ConsumedCapacity"]
-    assert (consumed["VectorIndexes"], consumed["CapacityUnits"]) == (usage, 2)
+    assert (consumed["VectorIndexes"], consumed["CapacityUnits"]) == (usage, 3)
     assert "VectorIndexes" not in docs.client.put_item(**put, **options)["ConsumedCapacity"]
     puts = [{"PutRequest": {"Item": item(key, vector)}} for key in "bc"]
     (consumed,) = docs.client.batch_write_item(RequestItems={NAME: puts}, **options)[
@@ -201,6 +202,8 @@ def test_consumed_capacity_is_reported_in_bytes():
     assert consumed["VectorIndexes"] == {INDEX: {"VectorWriteRequestBytes": 2 * size}}
     response = docs.client.search_vectors(**search_request(vector, 1, **options))
     assert response["ConsumedCapacity"]["VectorSearchRequestBytes"] == pytest.approx(3 * 2048, 0.01)
+    deleted = docs.client.delete_item(TableName=NAME, Key=item("a"), **options)["ConsumedCapacity"]
+    assert (deleted["VectorIndexes"], deleted["CapacityUnits"]) == (usage, 3)
 
 
 INVALID = {
