@@ -16,6 +16,7 @@ from tests.support.processes.cluster import RunningCluster, shared_cluster
 QUICK = {
     "test_aged_store.py",
     "test_api_model.py",
+    "test_check_of_passing_tests.py",
     "test_data_editors.py",
     "test_http_clients.py",
     "test_internal_errors.py",

@@ -7,6 +7,7 @@ import pytest
 
 from kvorum.testing.botocore_requests import has_botocore, intercept
 from kvorum.testing.dynamodb import DEFAULT_REGION, DynamoDB
+from kvorum.testing.moto_adapters import MotoAdapters
 
 CREDENTIALS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 REGIONS: Final = ("AWS_REGION", "AWS_DEFAULT_REGION")
@@ -29,7 +30,13 @@ def redirect(patch: pytest.MonkeyPatch, node: DynamoDB) -> None:
     from botocore.httpsession import ProxyConfiguration
 
     url = f"{node.endpoint_url}/"
-    intercept(patch, lambda _, request: setattr(request, "url", url))
+    adapters = MotoAdapters(patch, url)
+
+    def send_to_node(operation: str, request: Any) -> None:
+        request.url = url
+        adapters.prepare()
+
+    intercept(patch, send_to_node)
 
     # A variable would defeat the common ``os.environ.setdefault("AWS_DEFAULT_REGION", ...)``.
     name, variables, _, convert = SETTINGS["region"]
