@@ -52,7 +52,9 @@ COMMANDS_NOT_PASSED = {
         "kvorum get(--timeout), kvorum put(--timeout), kvorum add(--timeout), "
         "kvorum touch(--timeout), kvorum delete(--timeout), kvorum trigger(--timeout)"
     ),
-    "needs a real HTTP server": "kvorum trigger(--url), kvorum trigger(--secret-file)",
+    "needs a real HTTP server": (
+        "kvorum trigger(--url), kvorum trigger(--secret-file), kvorum trigger(--allow-no-result)"
+    ),
     "matters only while most owners are down": "*(--allow-incomplete)",
     "needs an import that was interrupted": "kvorum import(--from-start)",
     "only opens an encrypted backup, as in the commands for backups": "kvorum undo(--key-file)",
