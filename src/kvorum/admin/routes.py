@@ -85,7 +85,13 @@ SCRIPT_PARTS: Final = {
         "cluster_charts.js",
         "cluster_repairs.js",
     ),
-    "data.js": ("data_bytes.js", "data_items.js", "data_records.js", "data_editors.js"),
+    "data.js": (
+        "data_bytes.js",
+        "data_items.js",
+        "data_records.js",
+        "data_confirmations.js",
+        "data_editors.js",
+    ),
 }
 # Statuses that any request can get: malformed, unauthenticated, forbidden or misdirected.
 _COMMON_ERRORS: Final = (400, 401, 403, 421)

@@ -4,12 +4,14 @@ import json
 from itertools import count
 
 import pytest
+from selenium.webdriver.support.select import Select
 
 from kvorum import TEXT, Codec
 from kvorum.cli.data.dynamodb_tables import new_call_id
 from kvorum.client.dynamodb import DynamoRequest, body_of
 from tests.support import leaks
 from tests.support.fakes.dynamodb import table as dynamodb_table
+from tests.support.mentions import assert_mentions
 from tests.support.processes.browser import open_browser
 from tests.support.processes.cluster import running_cluster
 from tests.support.requirements import requires
@@ -40,7 +42,11 @@ class Page:
         browser.wait_until(lambda: self.buttons(label), f"there is no button {label}")
         self.buttons(label)[0].click()
         browser.wait_until(lambda: browser.find_all(".editor") or self.error, "no editor is shown")
-        return None if self.error else browser.find(".editor textarea").get_property("value")
+        return None if self.error else self.text
+
+    @property
+    def text(self):
+        return self.browser.find(".editor textarea").get_property("value")
 
     def buttons(self, label):
         return self.browser.driver.find_elements("xpath", f"//button[text()='{label}']")
@@ -53,16 +59,29 @@ class Page:
     def error(self):
         return self.browser.text("#error")
 
-    def save(self, text=None, ttl=None):
-        """Enter a text or a time to live, and press Save. Return the page's message."""
-        browser = self.browser
+    def enter(self, text=None, ttl=None):
         for selector, entered in ((".editor textarea", text), (".editor input", ttl)):
             if entered is not None:
-                field = browser.find(selector)
-                browser.driver.execute_script("arguments[0].value = arguments[1]", field, entered)
-        browser.find(".editor .main").click()
+                field = self.browser.find(selector)
+                self.browser.driver.execute_script(
+                    "arguments[0].value = arguments[1]", field, entered
+                )
+
+    def save(self, text=None, ttl=None, *, is_warned=False):
+        """Enter a text or a time to live, and press Save. Return the page's message."""
+        self.enter(text, ttl)
+        self.browser.find(".editor .main").click()
+        if is_warned:
+            assert "changed" in self.browser.answer_dialog("yes")
+        return self.message()
+
+    def message(self):
+        browser = self.browser
         browser.wait_until(lambda: self.error or browser.text("#records-status"), "no message")
         return self.error or browser.text("#records-status")
+
+    def choose_table(self, name):
+        Select(self.browser.find("#table")).select_by_value(name)
 
     def dynamodb(self, operation, request):
         answer = self.client.runtime.run(DynamoRequest(operation, request, new_call_id()))
@@ -135,7 +154,7 @@ def test_counter_opens_with_its_value_and_keeps_concurrent_additions(page):
     assert page.open(name) == LARGE_ID.decode() == page.browser.text("#records pre")
     assert "integer" in page.save("1.5")
     counter.add(7)
-    page.save("100")
+    page.save("100", is_warned=True)
     assert counter.read() == 107
 
 
@@ -199,11 +218,147 @@ def test_edit_of_a_dynamodb_item_writes_only_the_edited_attributes(page):
     assert "'at'" in page.save(text.replace("1.5", "2"))
     put({"old": {"N": "2"}})
     edited = text.replace("open", "paid").replace('"old"', '"new"')
-    assert "another client" in page.save(edited)
+    assert "another client" in page.save(edited, is_warned=True)
     put({"old": {"N": "1"}, "concurrent": {"BOOL": True}})
-    assert page.save(edited) == "Saved."
+    assert page.save(edited, is_warned=True) == (
+        'Saved "k" with the sort key "1.5" in table "dynamodb.orders".'
+    )
     assert stored() == json.loads(edited) | {"concurrent": {"BOOL": True}}
     assert "paid" in page.browser.text("#item-grid")
     page.open("dynamodb.orders")
+    page.enter("{}")
+    page.buttons("Edit")[0].click()
+    assert "not been saved" in page.browser.answer_dialog("yes")
+    page.browser.wait_until(lambda: "paid" in page.text, "the item is not opened again")
     page.browser.save_screenshot("item-editor")
     assert page.save().startswith("Nothing")
+
+
+def writer_of(page, name, resolution):
+    """Return a function that changes the key "k" so that its contents show a number."""
+    if resolution == "counter":
+        counter = page.client.counters(name)["k"]
+        return lambda number: counter.add(number - counter.read())
+    if resolution == "set":
+        return page.client.sets(name)["k"].add
+    if resolution == "map":
+        return lambda number: page.client.maps(name)["k"].update({"number": number})
+    return lambda number: page.client.table(name).set("k", b"%d" % number)
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic", "set", "map", "counter"])
+def test_save_and_delete_warn_of_a_changed_value(page, resolution):
+    name, browser = page.new_table(resolution), page.browser
+    table, write = page.client.table(name), writer_of(page, name, resolution)
+    record = f'"k" in table "{name}"'
+    write(111)
+    page.enter(page.open(name).replace("111", "333"))
+    assert record in browser.text(".editor h3")
+    write(222)
+    changed = table.get("k")
+    browser.find(".editor .main").click()
+    assert_mentions(browser.answer_dialog("no"), record, "222")
+    assert table.get("k").values == changed.values
+    assert page.save(is_warned=True).startswith(f"Saved {record}")
+    merged = {"set": {b"222", b"333"}, "counter": {b"444"}}
+    if resolution == "map":
+        assert page.client.maps(name)["k"].read() == {"number": 333}
+    else:
+        assert set(table.get("k").values) == merged.get(resolution, {b"333"})
+
+    write(555)
+    page.buttons("Delete…")[0].click()
+    assert record in browser.answer_dialog("yes")
+    assert_mentions(browser.answer_dialog("no"), record, "555")
+    browser.wait_for_text("#records pre", "555")
+    page.buttons("Delete…")[0].click()
+    if resolution in ("lww", "set"):  # The other types are deleted without a warning.
+        write(666)
+        browser.answer_dialog("yes")
+    browser.answer_dialog("yes")
+    browser.wait_for_text("#records-status", f"Deleted {record}")
+    assert not table.get("k").values
+
+
+def test_change_during_a_warning_is_shown_too(page):
+    table, browser = page.client.table(page.new_table("lww")), page.browser
+    table.set("k", b"first")
+    page.open(table.name)
+    page.enter("mine")
+    table.delete("k")
+    browser.find(".editor .main").click()
+    browser.wait_for_text("dialog", "deleted")
+    table.set("k", b"third")
+    browser.answer_dialog("yes")
+    browser.wait_for_text("dialog", "third")
+    browser.save_screenshot("changed-value")
+    assert browser.low_contrast_texts() == []
+    browser.answer_dialog("no")
+    assert (table.get("k").value, page.text) == (b"third", "mine")
+
+
+def test_value_that_cannot_be_checked_is_saved_only_after_a_question(page):
+    table = page.client.table(page.new_table("lww"))
+    table.set("k", b"first")
+    page.open(table.name)
+    page.browser.run(
+        "const realFetch = fetch; window.fetch = (path, options) =>"
+        " options.method === 'POST' ? realFetch(path, options) : Promise.reject(new Error())"
+    )
+    page.enter("mine")
+    for answer, value in (("no", b"first"), ("yes", b"mine")):
+        page.browser.find(".editor .main").click()
+        assert "unknown" in page.browser.answer_dialog(answer)
+        page.browser.wait_until(lambda value=value: table.get("k").value == value, "wrong value")
+
+
+def test_leaving_an_unsaved_edit_asks_first(page):
+    other, name, browser = page.new_table("lww"), page.new_table("lww"), page.browser
+    page.client.table(name).set_many({"k": b"first", "k2": b"", ("k", "s"): b""})
+    page.client.table(other).set("k", b"other")
+    is_unload_refused = "return !dispatchEvent(new Event('beforeunload', {cancelable: true}))"
+    page.open(name)
+    assert not browser.run(is_unload_refused)
+    page.enter("mine")
+    assert browser.run(is_unload_refused)
+
+    def add_key():
+        browser.find("#add").click()
+        browser.find("#new-key input").send_keys("new\n")
+
+    for leave in (
+        lambda: page.choose_table(other),
+        lambda: page.buttons("k2")[0].click(),
+        *(
+            lambda label=label: page.buttons(label)[0].click()
+            for label in ("Cancel", "Edit", "Show replicas", "Apply", "Search")
+        ),
+        add_key,
+    ):
+        leave()
+        assert f'"k" in table "{name}"' in browser.answer_dialog("no")
+        assert (page.text, browser.find("#table").get_property("value")) == ("mine", name)
+    browser.save_screenshot("unsaved-edit")
+    page.choose_table(other)
+    browser.answer_dialog("yes")
+    browser.wait_for_text("#records pre", "other")
+    assert other in browser.text("#records-table")
+    assert not browser.run(is_unload_refused)
+    assert page.client.table(name).get("k").value == b"first"
+
+
+def test_records_of_the_previous_table_or_key_do_not_stay_on_the_screen(page):
+    other, name, browser = page.new_table("lww"), page.new_table("lww"), page.browser
+    page.client.table(name).set_many({"k": b"first", "k2": b""})
+    page.open(name)
+    browser.find("#prefix").clear()
+    page.choose_table(other)
+    browser.wait_for_text("#keys-status", "empty")
+    assert browser.find_all("#records *") == []
+    assert name not in browser.text("[aria-labelledby=records-title]") + browser.driver.current_url
+
+    page.open(name)
+    browser.run("window.fetch = () => Promise.reject(new Error())")
+    page.buttons("k2")[0].click()
+    browser.wait_until(lambda: page.error, "no error is shown")
+    assert browser.find_all("#records *") == []

@@ -50,7 +50,7 @@ def test_page_paginates_records_and_asks_before_deleting_one(
         browser.wait_until(lambda: len(browser.find_all("#records > li")) == 60, "no second page")
         for choice in ("no", "yes"):
             press(browser, "Delete")
-            browser.find(f"#confirm-delete button[value={choice}]").click()
+            assert '"01" in table "default"' in browser.answer_dialog(choice)
         browser.wait_until(lambda: len(browser.find_all("#records > li")) == 59, "not deleted")
         assert [record.sort_key for record in table.range("browse/sensor", limit=2)] == ["02", "03"]
         browser.save_screenshot("browse")
@@ -84,7 +84,7 @@ def test_record_is_added_and_edited_without_losing_its_expiry(cluster: RunningCl
         browser.find(".editor input").send_keys("3600")
         browser.find(".editor .main").click()
         browser.wait_until(
-            lambda: browser.text("#records-status").startswith("Saved."), "not written"
+            lambda: browser.text("#records-status").startswith("Saved "), "not written"
         )
         browser.wait_until(lambda: "expires in" in browser.text("#records"), "no expiry is shown")
         found = table.get("new key", sort_key="first")
@@ -124,7 +124,13 @@ def test_siblings_are_merged_only_when_the_user_saves(
         assert sorted((merged.get_attribute("value") or "").splitlines()) == ["book", "pen"]
         browser.save_screenshot("siblings")
         assert browser.low_contrast_texts() == []
+        press(browser, "Use value 1")
+        merged.send_keys(" and ink")
+        press(browser, "Use value 2")
+        browser.answer_dialog("no")
+        assert merged.get_property("value").endswith(" and ink")
         merged.send_keys(Keys.ESCAPE)
+        browser.answer_dialog("yes")
         browser.wait_until(lambda: not browser.find_all(".editor"), "the editor is still open")
         assert len(table.get("cart of two").values) == 2, "cancelling the edit wrote a value"
 
@@ -132,7 +138,7 @@ def test_siblings_are_merged_only_when_the_user_saves(
         press(browser, "Combine the lines")
         press(browser, "Replace 2 siblings")
         browser.wait_until(
-            lambda: browser.text("#records-status").startswith("Saved."), "not written"
+            lambda: browser.text("#records-status").startswith("Saved "), "not written"
         )
         browser.wait_until(
             lambda: len(browser.find_all(".siblings pre")) == 1, "the siblings are still shown"
@@ -188,8 +194,9 @@ def test_editing_a_map_in_the_page_keeps_concurrent_changes(
         area.clear()
         area.send_keys('{"book": true, "ink": 4}')
         press(browser, "Save")
+        assert "lamp" in browser.answer_dialog("yes")
         browser.wait_until(
-            lambda: browser.text("#records-status").startswith("Saved."), "not written"
+            lambda: browser.text("#records-status").startswith("Saved "), "not written"
         )
         assert basket.read() == {"book": True, "ink": 4, "lamp": 3}
         browser.save_screenshot("map")

@@ -161,6 +161,15 @@ class Browser:
             lambda: expected in self.text(selector), f"{selector} does not show {expected!r}"
         )
 
+    def answer_dialog(self, value: str) -> str:
+        """Wait for a modal dialog, press its button with this value, and return its text."""
+        self.wait_until(lambda: self.find("dialog[open]"), "no dialog is open")
+        dialog = self.find("dialog[open]")
+        text = dialog.text
+        dialog.find_element(By.CSS_SELECTOR, f"button[value={value}]").click()
+        self.wait_until(lambda: dialog not in self.find_all("dialog"), "the dialog is still open")
+        return text
+
     def save_screenshot(self, name: str) -> None:
         """Save an image of the whole page in ``test-results``."""
         RESULTS.mkdir(exist_ok=True)

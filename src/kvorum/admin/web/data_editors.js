@@ -9,32 +9,56 @@ function labelled(text, field) {
   return label;
 }
 
-/* Opens an editor in the record's panel. When the form is submitted, `save` sends the write, unless
-   `isEdited` returns false. `reload` then shows the result. */
-function openEditor(view, { label, textarea, fields = [], saveLabel = "Save", isEdited, save, reload = reloadRecord }) {
-  const close = () => view.panel.replaceChildren();
-  const saveButton = element("button", "main", saveLabel);
+const readEditable = view => request("api/editable", { query: recordQuery(view) });
+
+/* Reads the record for a new editor. Returns null if the user keeps the panel's unsaved edit, or
+   has left the record during the read. */
+async function readForEditor(view) {
+  const editable = await readEditable(view);
+  return isOnScreen(view) && await mayDiscardEdits(view.panel) ? editable : null;
+}
+
+/* Opens an editor in the record's panel. When the form is submitted, `check` goes to confirmChanges,
+   and `save` sends the write for the state that it returns. `reload` then shows the result.
+   Without input from the user, nothing is written unless `savesWithoutInput` is set. */
+function openEditor(view, options) {
+  const { label, textarea, fields = [], saveLabel = "Save", hasInput, savesWithoutInput, check, save } = options;
   const form = element("form", "editor");
-  form.append(labelled(label, textarea));
-  form.appendChild(element("div", "row")).append(...fields, saveButton, button("Cancel", close));
+  editors.set(form, { view, hasInput });
+  const close = async () => {
+    if (await mayDiscardEdits(view.panel)) form.remove();
+  };
+  const submit = async () => {
+    const current = await confirmChanges(view, { ...check, read: () => readEditable(view), action: "Save anyway" });
+    if (!current || !form.isConnected) return;
+    const { acks } = await save(current);
+    const nodes = acks?.map(ack => `${ack.node} (${ack.level})`).join(", ");
+    form.remove();
+    try {
+      if (isOnScreen(view)) await (options.reload ?? reloadRecord)(view);
+    } finally {
+      setText($("records-status"), `Saved ${recordName(view)}.${nodes ? ` Acknowledged by ${nodes}.` : ""}`);
+    }
+  };
+  form.append(element("h3", "", `Editing ${recordName(view)}`), labelled(label, textarea));
+  form.appendChild(element("div", "row")).append(...fields, element("button", "main", saveLabel), button("Cancel", close));
   form.addEventListener("keydown", event => {
-    if (event.key === "Escape") close();
+    if (event.key !== "Escape") return;
+    event.preventDefault();  // The same key press would otherwise cancel the question.
+    close();
   });
   form.addEventListener("submit", event => {
     event.preventDefault();
     reportErrors(async () => {
-      if (!isEdited()) {
+      if (!hasInput() && !savesWithoutInput) {
         setText($("records-status"), "Nothing was changed, so nothing was written.");
-        return close();
+        return form.remove();
       }
-      saveButton.disabled = true;
-      const { acks } = await save().finally(() => { saveButton.disabled = false; });
-      const nodes = acks?.map(ack => `${ack.node} (${ack.level})`).join(", ");
-      try {
-        await reload(view);
-      } finally {
-        setText($("records-status"), nodes ? `Saved. Acknowledged by ${nodes}.` : "Saved.");
-      }
+      form.inert = true;  // Text that is typed during the write would be lost.
+      await submit().finally(() => {
+        form.inert = false;
+        textarea.focus();
+      });
     });
   });
   textarea.spellcheck = false;
@@ -45,23 +69,25 @@ function openEditor(view, { label, textarea, fields = [], saveLabel = "Save", is
 }
 
 /* Sends a write. If it fails, the error says whether the write may have been applied anyway. */
-async function sendWrite(path, body) {
+async function sendWrite(view, path, body) {
   try {
     return await request(path, { body });
   } catch (error) {
+    const change = `The change of ${recordName(view)}`;
     if (!error.responded || ["outcome_unknown", "failed"].includes(error.code)) {
-      const advice = "The change may or may not have been applied. Reload the record to check.";
-      throw new Error(`${advice} Cause: ${error.message}`);
+      throw new Error(`${change} may or may not have been applied. Reload the record to check. Cause: ${error.message}`);
     }
-    throw new Error(`The change was not applied: ${error.message}`);
+    throw new Error(`${change} was not applied: ${error.message}`);
   }
 }
 
-/* Reads the complete record, and writes with the context of that read. The write therefore replaces
-   exactly the values that the user saw, and keeps any that other clients write in the meantime. */
+/* Edits a complete value. The write has the context of the values that the user saw, either in the
+   editor or in the warning about a change. */
 async function editValue(view) {
+  const seen = await readForEditor(view);
+  if (!seen) return;
+  const { values } = seen;
   const query = recordQuery(view);
-  const { values, context } = await request("api/editable", { query });
 
   const textarea = element("textarea");
   const encoding = element("select");
@@ -89,16 +115,24 @@ async function editValue(view) {
     if (ttl.value === shown.ttl) return { expiry_us: original.expiry_us };
     return ttl.value ? { ttl_seconds: Number(ttl.value) } : { expiry_us: 0 };
   };
+  const entered = () => JSON.stringify([textarea.value, encoding.value, ttl.value]);
   loadValue(values.length - 1);
+  const initial = entered();
 
   const form = openEditor(view, {
     label: "Value",
     textarea,
     fields: [labelled("Encoding", encoding), labelled("Time to live in seconds", ttl)],
     saveLabel: values.length > 1 ? `Replace ${values.length} siblings` : "Save",
-    isEdited: () => values.length !== 1 ||
-      textarea.value !== shown.text || encoding.value !== shown.encoding || ttl.value !== shown.ttl,
-    save: () => sendWrite("api/key", {
+    hasInput: () => entered() !== initial,
+    savesWithoutInput: values.length !== 1,
+    check: {
+      seen,
+      identify: state => state.values,
+      textsOf: state => state.values.map(({ value }) => displayText(value)),
+      effect: "Saving replaces the other change with your value.",
+    },
+    save: ({ context }) => sendWrite(view, "api/key", {
       table: query.table,
       key: query.key,
       sort_key: query.sort_key,
@@ -111,56 +145,78 @@ async function editValue(view) {
     }),
   });
   if (values.length > 1) {
+    // A choice overwrites the fields, so it asks first if the user has typed since the last choice.
+    let chosen = initial;
+    const choice = (text, fill) => button(text, async () => {
+      if (entered() !== chosen && !await mayDiscardEdits(view.panel)) return;
+      fill();
+      chosen = entered();
+    });
     const choices = element("div", "row");
-    choices.append(...values.map((_, index) => button(`Use value ${index + 1}`, () => loadValue(index))));
+    choices.append(...values.map((_, index) => choice(`Use value ${index + 1}`, () => loadValue(index))));
     if (values.every(({ value }) => "text" in value)) {
-      choices.append(button("Combine the lines of all values", combineLines));
+      choices.append(choice("Combine the lines of all values", combineLines));
     }
-    form.prepend(choices);
+    form.firstChild.after(choices);
   }
 }
 
-/* Edits a map, set or counter as JSON. The node applies only the difference between the old and
-   the new JSON, so that concurrent changes by other clients are kept. The page never parses the
-   JSON, because JavaScript would round large numbers. */
-async function editCrdt(view) {
-  const query = recordQuery(view);
-  const { text: before } = await request("api/editable", { query });
+/* Edits a record as JSON. The node applies only the difference between the old and the new JSON, so
+   that concurrent changes by other clients are kept. The page never parses the JSON, because
+   JavaScript would round large numbers. */
+async function editJson(view, { label, effect, path, target, reload }) {
+  const seen = await readForEditor(view);
+  if (!seen) return;
   const textarea = element("textarea");
-  textarea.value = before;
+  textarea.value = seen.text;
   openEditor(view, {
-    label: `The ${view.table.resolution} as JSON`,
+    label,
     textarea,
-    isEdited: () => textarea.value !== before,
-    save: () => sendWrite("api/elements", { ...query, before, after: textarea.value }),
+    hasInput: () => textarea.value !== seen.text,
+    check: { seen, identify: state => state.text, textsOf: state => [state.text], effect, warningsMax: 1 },
+    save: () => sendWrite(view, path, { ...target, before: seen.text, after: textarea.value }),
+    reload,
   });
 }
 
-/* Edits an item as DynamoDB JSON. The node writes only the attributes that have changed. */
-async function editItem(view) {
-  const { text: before } = await request("api/editable", { query: recordQuery(view) });
-  const textarea = element("textarea");
-  textarea.value = before;
-  openEditor(view, {
+function editCrdt(view) {
+  const { resolution } = view.table;
+  const effect = resolution === "counter"
+    ? "Saving adds the difference between the number that you opened and the number that you entered."
+    : "Saving writes the elements that you edited, and keeps all others as they are now.";
+  return editJson(view, { label: `The ${resolution} as JSON`, effect, path: "api/elements", target: recordQuery(view) });
+}
+
+function editItem(view) {
+  return editJson(view, {
     label: "The item as DynamoDB JSON",
-    textarea,
-    isEdited: () => textarea.value !== before,
-    save: () => sendWrite("api/item", { table: view.table.name, before, after: textarea.value }),
+    effect: "Saving writes only the attributes that you edited, and fails if one of those has changed.",
+    path: "api/item",
+    target: { table: view.table.name },
     reload: () => loadRecords({ append: false }),
   });
 }
 
 async function deleteRecord(view) {
-  const sortKey = displayText(view.record.sort_key);
-  const name = `"${displayText(view.key)}"${sortKey && ` with the sort key "${sortKey}"`}`;
-  setText($("confirm-delete-text"), `The values shown for the key ${name} will be deleted. This cannot be undone.`);
-  const dialog = $("confirm-delete");
-  dialog.returnValue = "no";
-  dialog.showModal();
-  await new Promise(resolve => dialog.addEventListener("close", resolve, { once: true }));
-  if (dialog.returnValue !== "yes") return;
+  const paragraphs = [`${recordName(view)} will be deleted. This cannot be undone.`];
+  if (unsavedEdits(view.item).length) paragraphs.push("Your unsaved edit of it will be discarded.");
+  if (!await confirmAction({ title: "Delete this record?", paragraphs, action: "Delete" })) return;
 
-  await sendWrite("api/delete", { ...recordQuery(view), context: view.record.context });
+  const current = await confirmChanges(view, {
+    seen: view.record,
+    read: async () => await readRecord(view) ?? { values: [] },
+    // The context reveals a change beyond the beginning of a long value.
+    identify: record => [record.context, record.values],
+    textsOf: record => record.values.map(({ value }) => displayText(value)),
+    effect: "Deleting removes whatever it contains now.",
+    action: "Delete anyway",
+  });
+  if (!current) {
+    if (isOnScreen(view) && !unsavedEdits(view.item).length) await reloadRecord(view);
+    return;
+  }
+  const exists = current.values.length > 0;
+  if (exists) await sendWrite(view, "api/delete", { ...recordQuery(view), context: current.context });
   view.item.remove();
-  setText($("records-status"), `Deleted ${name}.`);
+  setText($("records-status"), exists ? `Deleted ${recordName(view)}.` : `${recordName(view)} was already gone.`);
 }

@@ -4,7 +4,8 @@
 // Items can all have different attributes, and a grid with a column for each would be unreadable.
 const ITEM_COLUMNS_MAX = 100;
 
-function renderItems({ table, key, records }) {
+function renderItems(selection) {
+  const { table, key, records } = selection;
   // The API lists the key attributes first, so they become the first columns.
   const names = new Set(records.flatMap(record => record.attributes.map(attribute => attribute.name)));
   const columns = [...names].slice(0, ITEM_COLUMNS_MAX);
@@ -15,13 +16,12 @@ function renderItems({ table, key, records }) {
   for (const record of records) {
     const attributes = new Map(record.attributes.map(attribute => [attribute.name, attribute]));
     const row = body.insertRow();
-    const view = { table, key, record, panel: $("item-editor") };
+    const view = { table, key, record, selection, panel: $("item-editor") };
     row.insertCell().append(button("Edit", () => reportErrors(() => editItem(view))));
     row.append(...columns.map(name => createAttributeCell(attributes.get(name))));
     const omitted = record.attributes_left_out + attributes.size - columns.filter(name => attributes.has(name)).length;
     if (omitted) row.append(element("td", "soft", `and ${plural(omitted, "more attribute")}`));
   }
-  $("item-editor").replaceChildren();
   $("item-grid").replaceChildren(head, body);
 }
 

@@ -2,7 +2,8 @@
 /* Shows one record of a native table, with its values and its replicas.
 
    The functions here and in data_editors.js take a `view`: { table, key, record, item, panel }.
-   `item` is the record's list item, and `panel` is the area in it for an editor or the replicas. */
+   `item` is the record's list item, and `panel` is the area in it for an editor or the replicas.
+   The view of a DynamoDB item has the `selection` that it belongs to instead of a list item. */
 
 // The API returns only the beginning of longer values (VALUE_SHOWN_BYTES).
 const VALUE_SHOWN_BYTES = 4096;
@@ -23,6 +24,8 @@ const DURABILITY_LABELS = {
   "never": "in memory only",
   "unknown": "durability unknown",
 };
+
+const isOnScreen = view => view.item ? view.item.isConnected : view.selection === state.selection;
 
 /* Returns the request parameters that identify a record. */
 function recordQuery({ table, key, record }) {
@@ -64,19 +67,26 @@ function createValue(table, value) {
   return box;
 }
 
-/* Reads a record again and replaces its list item. Returns the new item. */
-async function reloadRecord({ table, key, record, item }) {
+/* Returns the current state of a record, or undefined if it has no value. */
+async function readRecord({ table, key, record }) {
   const end = nextSortKey(record.sort_key);
   const query = { table: table.name, key: toBase64(key), encoding: "base64", end, limit: 1 };
   const start = toBase64(record.sort_key);
   const { records } = await request("api/records", { query: start ? { ...query, start } : query });
-  const replacement = createRecordItem(table, key, records[0] ?? { sort_key: record.sort_key, values: [] });
-  item.replaceWith(replacement);
+  return records[0];
+}
+
+/* Reads a record again and replaces its list item. Returns the new item. */
+async function reloadRecord(view) {
+  const record = await readRecord(view) ?? { sort_key: view.record.sort_key, values: [] };
+  const replacement = createRecordItem(view.table, view.key, record);
+  view.item.replaceWith(replacement);
   return replacement;
 }
 
 async function showReplicas(view) {
   const { partition, verdict, replicas } = await request("api/explain", { query: recordQuery(view) });
+  if (!await mayDiscardEdits(view.panel)) return;
   const table = element("table", "cards");
   for (const replica of replicas) {
     const { label, severity } = REPLICA_STATES[replica.state];
