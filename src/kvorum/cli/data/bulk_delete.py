@@ -4,20 +4,29 @@ All records are found before the first one is deleted, so that the user can be t
 are. A key that is created after that is not deleted.
 """
 
-import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 from kvorum.admin.json_views import counted
+from kvorum.cli.data.key_lines import Readings
 from kvorum.cli.framework.common_options import table_named
-from kvorum.cli.framework.error_handling import NotFound, using
-from kvorum.cli.framework.output import out, records_text, require_consent, shown
+from kvorum.cli.framework.error_handling import NotFound
+from kvorum.cli.framework.output import json_line, out, records_text, require_consent, shown
 from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE, printed_warnings
 from kvorum.client.arguments import BYTES, KEY_BYTES_MAX
 from kvorum.client.listing import Listing, RangeWalk, range_query
 from kvorum.client.results import Stored
 from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed, KvorumError, QuorumNotMet, Refused, SettingsInvalid
+from kvorum.errors import (
+    CommandFailed,
+    KvorumError,
+    QuorumNotMet,
+    Refused,
+    SettingsInvalid,
+    TooLarge,
+)
 from kvorum.http.openapi_schemas import bytes_document
 
 RecordId = tuple[bytes, bytes]  # A key and a sort key.
@@ -25,19 +34,6 @@ RecordId = tuple[bytes, bytes]  # A key and a sort key.
 BATCH_SIZE: Final = 1000  # The number of requests between two updates of the progress.
 KEYS_SHOWN: Final = 3
 NOTHING_DELETED: Final = "nothing was deleted"
-
-
-def read_lines() -> Iterator[bytes]:
-    """Yield the lines of standard input that are not empty, without their line ends."""
-    if sys.stdin is None:
-        raise SettingsInvalid("the keys cannot be read: standard input is closed")
-    longest = 2 * KEY_BYTES_MAX + 2  # A key in hexadecimal, and CRLF.
-    with using("standard input"):
-        while line := sys.stdin.buffer.readline(longest + 1):
-            if len(line) > longest:
-                raise SettingsInvalid(f"{NOTHING_DELETED}: a line is too long to be a key")
-            if key := line.removesuffix(b"\n").removesuffix(b"\r"):
-                yield key
 
 
 class BulkDelete:
@@ -49,23 +45,36 @@ class BulkDelete:
         self._client = client
         self._table = client.table(table)
         self._r = r
+        self._may_lower_quorum = r is None
         self._write_options = write_options
         self._records: dict[RecordId, None] = {}
         self._missing: list[bytes] = []  # The keys that were named, but have no record.
         self._is_partial = False  # Whether a read has had fewer than ``r`` up-to-date owners.
 
-    def find(self, given: list[bytes], are_prefixes: bool) -> None:
-        """Select the records of keys or prefixes, with no more nodes than the deletes need."""
-        may_lower = self._r is None
+    def find_prefixes(self, prefixes: list[bytes]) -> None:
+        """Select all records of the keys that begin with one of the prefixes."""
+        for prefix in prefixes:
+            self._with_available_quorum(partial(self._find_prefix, prefix))
+
+    def find_keys(self, lines: list[Readings]) -> None:
+        """Select all records of the listed keys. Raises if a line can mean two existing keys."""
+        self._with_available_quorum(partial(self._find_keys, lines))
+        found = {key for key, _ in self._records}
+        for readings in lines:
+            existing = [key for key in readings if key in found]
+            if len(existing) > 1:
+                raise _ambiguity_error(existing)
+            if not existing:
+                self._missing.append(readings[0])
+
+    def _with_available_quorum(self, find: Callable[[], None]) -> None:
+        """Run a search with no more nodes than the deletes need."""
         while True:
             try:
-                if not are_prefixes:
-                    self._find_keys(given)
-                for prefix in given if are_prefixes else ():
-                    self._find_prefix(prefix)
+                find()
                 return
             except QuorumNotMet:
-                if not (may_lower and self._lower_quorum()):
+                if not (self._may_lower_quorum and self._lower_quorum()):
                     raise
 
     def _lower_quorum(self) -> bool:
@@ -88,19 +97,26 @@ class BulkDelete:
                 )
                 self._select(listing.read_page(page))
 
-    def _find_keys(self, keys: list[bytes]) -> None:
-        """Select all records of these keys."""
+    def _find_keys(self, lines: list[Readings]) -> None:
+        # The escaped form of a key can be longer than any key, and then it cannot exist as one.
+        other_readings = {key for readings in lines for key in readings[1:]}
+        too_long = {key for key in other_readings if len(key) > KEY_BYTES_MAX}
+        keys = [key for key in dict.fromkeys(chain.from_iterable(lines)) if key not in too_long]
         with printed_warnings():
             for start in range(0, len(keys), BATCH_SIZE):
-                walks = [self._walk(key) for key in keys[start : start + BATCH_SIZE]]
+                walks = {key: self._walk(key) for key in keys[start : start + BATCH_SIZE]}
                 while walks:
-                    requests = [walk.next_page() for walk in walks]
-                    pages = self._client.runtime.run_many(requests, False, waits_for_limits=True)
-                    for walk, page in zip(walks, pages, strict=True):
+                    requests = [walk.next_page() for walk in walks.values()]
+                    pages = self._client.runtime.run_many(requests, True, waits_for_limits=True)
+                    for (key, walk), page in zip(list(walks.items()), pages, strict=True):
+                        if isinstance(page, TooLarge) and key in other_readings:
+                            del walks[key]
+                            continue
+                        if isinstance(page, KvorumError):
+                            raise page
                         self._select([(one.key, one.sort_key) for one in walk.read_page(page)])
-                    walks = [walk for walk in walks if not walk.done]
-        found = {key for key, _ in self._records}
-        self._missing = [key for key in keys if key not in found]
+                        if walk.done:
+                            del walks[key]
 
     def _walk(self, key: bytes) -> RangeWalk:
         query = range_query(key, None, None, False, self._r, self._write_options["sloppy"])
@@ -159,6 +175,14 @@ class BulkDelete:
             out.count(deleted, deleted / len(records))
 
 
+def _ambiguity_error(keys: list[bytes]) -> SettingsInvalid:
+    names = " or ".join(json_line(bytes_document(key)).decode().strip() for key in keys)
+    return SettingsInvalid(
+        f"{NOTHING_DELETED}: one line can mean the key {names}, and each of them exists. Pass the "
+        "lines of `kvorum keys --json` instead, or write the keys in hexadecimal and add --hex-key"
+    )
+
+
 def _examples(keys: list[bytes]) -> str:
-    names = [repr(shown(key)) for key in keys[:KEYS_SHOWN]]
+    names = [f"'{shown(key)}'" for key in keys[:KEYS_SHOWN]]
     return f"({', '.join(names)}{', ...' if len(keys) > KEYS_SHOWN else ''})"

@@ -389,6 +389,9 @@ def delete(
     With --prefix or --stdin, each key is deleted with the records under all its sort keys. The
     command says how many keys it has found, and asks before it deletes them. --hex-key applies to
     the prefixes and the lines too.
+
+    --stdin also reads the output of `kvorum keys`, with or without --json. If a line is both an
+    existing key and the escaped form of another existing key, nothing is deleted.
     """
     if prefixes is not None or stdin:
         if key is not None or sort_key or context is not None or blind or (prefixes and stdin):
@@ -397,18 +400,22 @@ def delete(
                 "--context or --blind"
             )
         # Imported here so that deletes of a single key start faster.
-        from kvorum.cli.data.bulk_delete import BulkDelete, read_lines
+        from kvorum.cli.data.bulk_delete import BulkDelete
+        from kvorum.cli.data.key_lines import read_keys
 
-        texts = prefixes or (line.decode("utf-8", "surrogateescape") for line in read_lines())
-        given = [*dict.fromkeys(RecordName(text, hex_key=hex_key).keys[0] for text in texts)]
-        if prefixes and not all(given):
+        lines = read_keys(hex_key) if stdin else []
+        given = [
+            *dict.fromkeys(RecordName(text, hex_key=hex_key).keys[0] for text in prefixes or ())
+        ]
+        if not all(given):
             raise SettingsInvalid(
                 "--prefix is empty, which would delete every key. To delete a whole table, use "
                 "`kvorum table drop`"
             )
         with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
             deletion = BulkDelete(client, table, r, write._asdict())
-            deletion.find(given, are_prefixes=not stdin)
+            deletion.find_prefixes(given)
+            deletion.find_keys(lines)
             deletion.run(yes, has_read_stdin=stdin)
         return
     if key is None:

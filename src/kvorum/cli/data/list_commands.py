@@ -42,7 +42,7 @@ def keys(
     """List the keys of a table, one per line.
 
     The keys are not sorted. Each key is listed once, even if it has several sort keys. Unprintable
-    bytes are escaped; use --json to get the exact keys.
+    bytes are escaped; use --json to get the exact keys. `kvorum delete --stdin` reads both forms.
     """
     with connect_to(nodes) as client, printed_warnings(), long_output() as write:
         if (items := dynamodb_table(client, table)) is not None:

@@ -27,6 +27,7 @@ from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.arguments import BYTES, JSON, TEXT, Codec, codec_of
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.text_encoding import as_utf8
 from kvorum.triggers.api import parameters_of
 from kvorum.triggers.delivery import TriggerResult
 from kvorum.triggers.pacing import Pacing, Stopped
@@ -213,7 +214,12 @@ def _webhook(options: TargetOptions) -> Callable[[Source], Target]:
         raise UsageError("--url needs --secret-file, so that the receiver can verify the requests")
     url = TargetUrl.parse(options.url)
     with using(f"--secret-file {options.secret_file}"):
-        keys = signing_keys(read_file(options.secret_file))
+        secret = read_file(options.secret_file)
+    keys = signing_keys(secret)
+    # A receiver has the secret without the file's byte order mark, unless it reads the same file.
+    with suppress(UnicodeDecodeError):
+        if (text := as_utf8(secret)) != secret:
+            keys = signing_keys(text) + keys
     return lambda source: WebhookTarget(url, keys, source, options.timeout)
 
 

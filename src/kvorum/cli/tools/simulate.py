@@ -37,6 +37,7 @@ from kvorum.simulator.run import (
     run_plan,
     run_seeds,
 )
+from kvorum.text_encoding import as_utf8
 from kvorum.thresholds import THRESHOLDS
 
 FAILURES_SHOWN = 20
@@ -311,7 +312,7 @@ def _check_totals(totals: Totals, require_points: bool | None) -> None:
 
 def _read(file: Path) -> Plan:
     try:
-        return read_plan(read_file(file).decode())
+        return read_plan(as_utf8(read_file(file)).decode())
     except (OSError, UnicodeDecodeError) as error:
         raise SettingsInvalid(f"{file} cannot be read: {error}") from error
     except PlanInvalid as error:

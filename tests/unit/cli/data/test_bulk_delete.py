@@ -1,7 +1,9 @@
 """``kvorum delete`` with ``--prefix`` and ``--stdin``, and its reports about missing elements."""
 
 import io
+import json
 import os
+from base64 import b64encode
 from itertools import count
 
 import pytest
@@ -69,6 +71,61 @@ def test_keys_from_standard_input_are_deleted_and_missing_ones_reported(terminal
     assert table.listed_keys() == {"tmp:2", "kept"}
     feed(monkeypatch, b"")
     assert table.run("delete", "--stdin", "--yes") == NOT_FOUND
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("is_hex", [False, True])
+def test_file_with_a_byte_order_mark_is_read(terminal, monkeypatch, encoding, is_hex):
+    table = Table(terminal)
+    assert table.run("put", "Zürich\u010a", "1") == 0  # In UTF-16, it contains the byte of an LF.
+    keys = [key.encode().hex() if is_hex else key for key in ("tmp:1", "Zürich\u010a", "tmp")]
+    feed(monkeypatch, "\ufeff{}\r\n{}\r\n\ufeff{}\r\n".format(*keys).encode(encoding))
+    assert table.run("delete", "--stdin", "--yes", "--json", *["--hex-key"] * is_hex) == 0
+    assert terminal.document()["missing"] == []
+    assert table.listed_keys() == {"tmp:2", "tmp:two words", "kept"}
+
+
+@pytest.mark.parametrize(
+    ("line", "other"),
+    [(r"C:\new", "C:\new"), ("\ufeffid", "id"), ('{"key": {"text": "id"}}', "id")],
+)
+def test_line_that_can_mean_two_existing_keys_deletes_nothing(terminal, monkeypatch, line, other):
+    table = Table(terminal)
+
+    def delete(*lines):
+        feed(monkeypatch, "\n".join(lines).encode())
+        return table.run("delete", "--stdin", "--yes")
+
+    def existing():
+        return [key for key in (line, other, "kept") if table.run("get", key) == 0]
+
+    for key in (line, other):
+        assert table.run("put", key, "1") == 0
+    assert delete("kept", line) == BAD_USAGE
+    assert_mentions(terminal.stderr, "--json", "--hex-key")
+    assert existing() == [line, other, "kept"]
+    assert delete(json.dumps({"key": {"base64": b64encode(other.encode()).decode()}})) == 0
+    assert existing() == [line, "kept"]
+    assert delete(line) == 0
+    assert existing() == ["kept"]
+
+
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        (rb"\x6bept", NOT_FOUND),  # ``kvorum keys`` never escapes a printable key.
+        (b'{"key": {"text": "kept"}, "sort_key": {"text": "s"}}', NOT_FOUND),
+        (b"kept\rtmp", NOT_FOUND),
+        (b"kept\n" + b"k" * 5000, 1),
+        (b"\xff\xfek\0e\0p\0t\0\n\0x", BAD_USAGE),
+    ],
+    ids=["other escapes", "other JSON", "lone CR", "key too long", "invalid UTF-16"],
+)
+def test_other_forms_of_a_key_delete_nothing(terminal, monkeypatch, line, code):
+    table = Table(terminal)
+    feed(monkeypatch, line)
+    assert table.run("delete", "--stdin", "--yes") == code
+    assert table.listed_keys() == set(KEYS)
 
 
 def test_ambiguous_or_unconfirmed_delete_deletes_nothing(terminal, monkeypatch):

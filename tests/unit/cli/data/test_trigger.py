@@ -6,6 +6,8 @@ import sys
 import pytest
 
 import kvorum
+from kvorum.cli.data import trigger as trigger_command
+from kvorum.triggers.targets.signature import signing_keys
 from tests.support.command_line import kvorum as command
 from tests.support.mentions import assert_mentions
 
@@ -87,3 +89,13 @@ def test_bad_input_is_reported_before_connecting(arguments, message):
     result = command("trigger", "--table", "mails", *arguments.split())
     assert result.code == 2
     assert message in result.err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_secret_file_may_have_a_byte_order_mark(tmp_path, monkeypatch, encoding):
+    secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+    (file := tmp_path / "hook.key").write_text(f"{secret}\r\n", encoding)
+    monkeypatch.setattr(trigger_command, "WebhookTarget", lambda url, keys, *_: keys)
+    options = trigger_command.TargetOptions(url="http://127.0.0.1/", secret_file=str(file))
+    keys = trigger_command._target(options)(None)
+    assert {*signing_keys(secret), *signing_keys(file.read_bytes())} == set(keys)
