@@ -1,6 +1,5 @@
 """Merges the nodes' request counts into the report of ``kvorum top`` and ``/api/top``."""
 
-import re
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
@@ -11,6 +10,7 @@ from kvorum.client.ops.control_requests import make_top_request, make_topology_r
 from kvorum.errors import KvorumError, NoNodeReachable, NotAllowed
 from kvorum.http.openapi_schemas import Bytes, bytes_document
 from kvorum.model.cluster.topology import Topology
+from kvorum.terminal_text import distinct_label
 from kvorum.text_encoding import cut_text
 from kvorum.wire.messages.hot_keys import KEY_PREFIX_BYTES, KeyCount, TopAnswer
 
@@ -127,7 +127,7 @@ def _busy_key(count: KeyCount) -> BusyKey:
     is_truncated = len(count.key) > KEY_PREFIX_BYTES
     # The last byte of the prefix shows whether the cut would split a character.
     key = cut_text(count.key, KEY_PREFIX_BYTES - 1) if is_truncated else count.key
-    label = _printable(key) + ("..." if is_truncated else "")
+    label = distinct_label(key) + ("..." if is_truncated else "")
     return BusyKey(
         count.table,
         bytes_document(key),
@@ -137,10 +137,3 @@ def _busy_key(count: KeyCount) -> BusyKey:
         count.writes,
         count.error,
     )
-
-
-def _printable(key: bytes) -> str:
-    """Escape binary data, control and invisible characters, and a space at either end."""
-    text = key.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
-    text = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
-    return re.sub("^ | $", r"\\x20", text)

@@ -5,6 +5,7 @@ consumer of the JSON log never encounters a line in another format.
 """
 
 import contextlib
+import io
 import logging
 import os
 import select
@@ -16,12 +17,13 @@ from types import TracebackType
 from typing import Any, Final, TextIO, cast
 
 import structlog
-from structlog.typing import EventDict, Processor, WrappedLogger
+from structlog.typing import EventDict, ExcInfo, Processor, WrappedLogger
 
 from kvorum.errors import without_secrets
 from kvorum.operating_system import path_of_descriptor
 from kvorum.overrides import override
 from kvorum.server.member_names import replace_ids_with_names
+from kvorum.terminal_text import escaped, escaped_traceback
 
 STANDARD_OUTPUT: Final = 1  # File descriptor numbers.
 STANDARD_ERROR: Final = 2
@@ -92,6 +94,18 @@ def _redact_line(_logger: WrappedLogger, _method: str, line: Any) -> str:
     return without_secrets(line)
 
 
+def _escape_fields(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
+    """Escape strings, which the text log shows as they are unless they need quotes."""
+    return {name: escaped(each) if isinstance(each, str) else each for name, each in event.items()}
+
+
+def _write_traceback(line: TextIO, error: ExcInfo) -> None:
+    """Write a plain traceback. The rich package would show local variables, and so users' data."""
+    text = io.StringIO()
+    structlog.dev.plain_traceback(text, error)
+    line.write(escaped_traceback(text.getvalue()))
+
+
 def configure_logs(node: str, as_json: bool) -> None:
     """Configure logging once per process. The name ``node`` is added to every line."""
     renderers: list[Processor]
@@ -101,12 +115,11 @@ def configure_logs(node: str, as_json: bool) -> None:
             structlog.processors.JSONRenderer(),
         ]
     else:
-        # Use plain tracebacks. The rich package would show local variables, which may contain user
-        # data.
         renderers = [
             replace_ids_with_names,
+            _escape_fields,
             structlog.dev.ConsoleRenderer(
-                colors=sys.stderr.isatty(), exception_formatter=structlog.dev.plain_traceback
+                colors=sys.stderr.isatty(), exception_formatter=_write_traceback
             ),
         ]
 

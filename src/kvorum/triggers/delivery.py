@@ -12,6 +12,7 @@ from typing import Final
 
 from kvorum.backoff import FIRST_PAUSE_US, Backoff
 from kvorum.errors import Later, LockLost, TriggerFailed
+from kvorum.terminal_text import escaped_line
 from kvorum.triggers.dead_letters import DeadLetter
 from kvorum.triggers.event import Event, RecordKey
 from kvorum.triggers.log import logger
@@ -169,10 +170,10 @@ class Delivery:
             raise TriggerFailed(
                 f"{STREAK_MAX} changes in a row have become dead letters (changes that could not "
                 "be delivered), so the handler is probably broken. The last error, for "
-                f"{event.describe()}, was: {text_of(error)}. Fix the handler, start the trigger "
-                f"again, and run `kvorum dead-letters retry --table {self._source.table} --name "
-                f"{self._source.name}`. If the changes themselves are bad, discard the dead "
-                "letters instead, so that the trigger can continue"
+                f"{event.describe()}, was: {escaped_line(text_of(error))}. Fix the handler, start "
+                "the trigger again, and run `kvorum dead-letters retry --table "
+                f"{self._source.table} --name {self._source.name}`. If the changes themselves are "
+                "bad, discard the dead letters instead, so that the trigger can continue"
             ) from error
 
     def _report(self, event: Event, error: Exception, attempts: int) -> None:

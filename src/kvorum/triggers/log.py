@@ -5,7 +5,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from kvorum.terminal_text import escaped_line
+
+
+def _escape_message(record: logging.LogRecord) -> bool:
+    """Keep a message on one line, because a handler's error can quote any stored text."""
+    message = record.getMessage()
+    if not message.isprintable():
+        record.msg, record.args = escaped_line(message), ()
+    return True
+
+
 logger: Final = logging.LoggerAdapter(logging.getLogger("kvorum.triggers"))
+logger.logger.addFilter(_escape_message)
 
 
 @contextmanager
@@ -17,6 +29,7 @@ def redirected_log(handler: logging.Handler) -> Iterator[None]:
     """
     standard = logger.logger
     logger.logger = logging.Manager(logging.RootLogger(logging.INFO)).getLogger(standard.name)
+    logger.logger.addFilter(_escape_message)
     logger.logger.addHandler(handler)
     try:
         yield

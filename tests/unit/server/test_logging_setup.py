@@ -106,8 +106,20 @@ def test_library_logs_and_warnings_are_logged_as_json() -> None:
 def test_text_log_traceback_omits_local_variables() -> None:
     text = stderr_of("fail()", as_json=False)
     assert "uncaught" in text
-    assert "ValueError: two\nlines" in text
+    assert "ValueError: two\n  lines" in text
     assert "client stored" not in text
+
+
+def test_text_log_escapes_control_characters_and_forged_lines() -> None:
+    code = r"""
+text = "\x1b[2J\x9b\u202e"
+structlog.get_logger().warning("refused", name=text, cause=text + "\nforged")
+logging.warning(text)
+raise ValueError(text + "\nforged")
+"""
+    text = stderr_of(code, as_json=False)
+    assert all(line.isprintable() and not line.startswith("forged") for line in text.split("\n"))
+    assert text.count(r"\x1b[2J\u009b\u202e") == 3
 
 
 @requires("linux")

@@ -9,6 +9,7 @@ from kvorum.admin.json_views import duration_text
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, RecordName, connect_to
 from kvorum.cli.framework.output import GREEN, YELLOW, Styled, out, shown
 from kvorum.model.records.version_vector import counter_of
+from kvorum.terminal_text import escaped_line
 
 
 def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:
@@ -42,7 +43,7 @@ def _text_of(value: ShownValue) -> str:
     if value.deleted:
         return "(deleted)"
     text = shown(value.text.encode() if value.text else value.base64 or b"")
-    return f"{value.field}: {text}" if value.field else text
+    return f"{escaped_line(value.field)}: {text}" if value.field else text
 
 
 def _rows(replica: ShownReplica) -> list[list[str]]:

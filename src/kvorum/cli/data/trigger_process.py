@@ -14,6 +14,7 @@ from typing import Any, Final
 from kvorum.cli.framework.output import out
 from kvorum.operating_system import reset_signals_after_fork
 from kvorum.overrides import override
+from kvorum.terminal_text import escaped_traceback
 from kvorum.triggers.log import redirected_log
 from kvorum.triggers.targets.lambda_handler import runtime_variables
 
@@ -85,7 +86,8 @@ class _LogPrinter(logging.Handler):
 
     @override
     def emit(self, record: logging.LogRecord) -> None:
-        out.note(self.format(record))
+        message, line_end, traceback = self.format(record).partition("\n")
+        out.note(message + line_end + escaped_traceback(traceback))
         out.json({"level": record.levelname.lower(), "message": self.format(record)})
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvorum.cli.framework.parser import UsageError
-from kvorum.cli.framework.stdio import OutputLost, takes_styles
+from kvorum.cli.framework.stdio import OutputLost, rendered
 from kvorum.errors import (
     CommandFailed,
     InUse,
@@ -128,5 +128,5 @@ def _print_error(error: KvorumError, label: str, text: str, code: int, as_json: 
         sys.stderr.write(json.dumps(document) + "\n")
         return
     text = "\n".join([text, *getattr(error, "__notes__", ())])
-    name = "\x1b[1;31mkvorum:\x1b[0m" if takes_styles(sys.stderr) else "kvorum:"
-    sys.stderr.write(f"{name} {label}: {text}\n")
+    name = rendered(sys.stderr, "kvorum:", "1;31")
+    sys.stderr.write(f"{name} {label}: {rendered(sys.stderr, text)}\n")

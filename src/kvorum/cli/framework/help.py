@@ -7,7 +7,7 @@ from typing import Final
 
 from kvorum.cli.framework.parser import HELP, REQUIRED, Parameter, parameters_of
 from kvorum.cli.framework.registry import COMMANDS, EXIT_CODES, NAMES, SUMMARY, Command, Group
-from kvorum.cli.framework.stdio import columns_of, takes_styles, write_line
+from kvorum.cli.framework.stdio import columns_of, takes_styles, write_rendered
 
 VERSION: Final = "--version"
 DETAILS: Final = "Run `kvorum COMMAND --help` for the details of a command."
@@ -99,7 +99,7 @@ def _show(
     ]
     if footer:
         lines += ["", *_wrap(footer, columns)]
-    write_line(sys.stdout, "\n".join(lines))
+    write_rendered(sys.stdout, "\n".join(lines))
 
 
 def _lines(

@@ -22,11 +22,20 @@ from typing import Final, TextIO
 from msgspec import to_builtins
 
 from kvorum.admin.json_views import member_name
-from kvorum.cli.framework.stdio import columns_of, is_terminal, takes_styles, write_line, writing
+from kvorum.cli.framework.stdio import (
+    columns_of,
+    is_terminal,
+    rendered,
+    rendered_data,
+    write_line,
+    write_rendered,
+    writing,
+)
 from kvorum.client.results import Ack
 from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
 from kvorum.operating_system import TERMINAL_DEVICE
+from kvorum.terminal_text import escaped, escaped_bytes, escaped_line, is_printable
 from kvorum.text_encoding import cut_text
 
 MIN_COLUMN_WIDTH: Final = 4  # A wrapped column is never narrower than this.
@@ -56,20 +65,20 @@ class Output:
     def json(self, document: object) -> None:
         """Print a JSON document on one line, if --json was given."""
         if self.as_json:
-            self._write(json_line(document))
+            self._write(rendered_data(json_line(document)))
 
     def line(self, text: str = "") -> None:
         """Print a line."""
         if not self.as_json:
             self.clear_progress()
-            write_line(sys.stdout, _apply_style(text, sys.stdout))
+            write_line(sys.stdout, text, _style_of(text))
 
     def note(self, text: str) -> None:
         """Print an explanation or warning to standard error."""
         if not self.as_json:
             self.clear_progress()
             styled = text if isinstance(text, Styled) else Styled(without_secrets(text), DIM)
-            write_line(sys.stderr, _apply_style(styled, sys.stderr))
+            write_line(sys.stderr, styled, styled.style)
 
     def table(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
         """Print a table.
@@ -92,7 +101,7 @@ class Output:
             text = "\n".join("\t".join(map(_plain, cells)) for cells in lines)
         if lines:
             self.clear_progress()
-            write_line(sys.stdout, text)
+            write_rendered(sys.stdout, text)
 
     def progress(self, text: str) -> None:
         """Replace the progress line, if standard error is a terminal."""
@@ -100,7 +109,7 @@ class Output:
             self.clear_progress()
             self._has_progress = True
             # Truncate the text, because a line that wraps cannot be erased completely.
-            self._write_progress(text[: columns_of(sys.stderr) - 1])
+            self._write_progress(escaped_line(text)[: columns_of(sys.stderr) - 1])
 
     def count(self, records: int, share: float = 0.0) -> None:
         """Show the number of processed records as progress, and the completed fraction if known."""
@@ -132,8 +141,8 @@ class Output:
 
     def value(self, data: bytes) -> None:
         """Print a value on its own line. On a terminal, unprintable bytes are escaped."""
-        if not _is_printable(data) and is_terminal(sys.stdout):
-            self.line(Styled(repr(data)[2:-1], YELLOW))
+        if not is_printable(data) and is_terminal(sys.stdout):
+            self.line(Styled(escaped_bytes(data), YELLOW))
         else:
             self.raw(data + b"\n")
 
@@ -170,7 +179,7 @@ def require_consent(
                 f"{nothing_done}: there is no terminal to ask for confirmation; add --yes to "
                 "proceed"
             )
-        sys.stderr.write(f"{question} [y/N]: ")
+        sys.stderr.write(f"{escaped(question)} [y/N]: ")
         sys.stderr.flush()
         if answers.readline().strip().lower() not in ("y", "yes"):
             raise CommandFailed(nothing_done)
@@ -184,11 +193,8 @@ def json_line(document: object) -> bytes:
     return text.encode("utf-8", "backslashreplace")
 
 
-def _apply_style(text: str, stream: TextIO) -> str:
-    """Add the text's ANSI style, if it has one and the stream supports styles."""
-    if isinstance(text, Styled) and text and takes_styles(stream):
-        return f"\x1b[{text.style}m{text}\x1b[0m"
-    return text
+def _style_of(text: str) -> str:
+    return text.style if isinstance(text, Styled) else ""
 
 
 def _column_widths(
@@ -222,8 +228,7 @@ def _row(columns: Sequence[str], cells: Sequence[str], widths: Sequence[int]) ->
         for column, cell, parts, width in zip(columns, cells, wrapped, widths, strict=True):
             part = parts[number] if number < len(parts) else ""
             space = " " * (width - _display_width(part))
-            if isinstance(cell, Styled):
-                part = _apply_style(Styled(part, cell.style), sys.stdout)
+            part = rendered(sys.stdout, part, _style_of(cell))
             line.append(space + part if column.startswith(">") else part + space)
         lines.append(GAP.join(line).rstrip())
     return lines
@@ -258,22 +263,12 @@ def _display_width(text: str) -> int:
 
 
 def _plain(cell: str) -> str:
-    return cell.replace("\t", " ").replace("\n", " ")
-
-
-def _is_printable(data: bytes) -> bool:
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        return False
-    return all(char.isprintable() or char in "\n\t" for char in text)
+    return escaped(cell).replace("\t", " ").replace("\n", " ")
 
 
 def shown(data: bytes, length: int = 40) -> str:
     """Return bytes as a short single-line text, truncated and escaped as needed."""
-    cut = cut_text(data, length)
-    text = cut.decode() if _is_printable(cut) and b"\n" not in cut else repr(cut)[2:-1]
-    return text + ("..." if len(data) > length else "")
+    return escaped_bytes(cut_text(data, length)) + ("..." if len(data) > length else "")
 
 
 def typed_bytes(typed: str) -> bytes:

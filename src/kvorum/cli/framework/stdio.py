@@ -1,4 +1,7 @@
-"""Handles standard output and standard error that are full, closed or no longer read.
+"""Writes to standard output and standard error, which may be full, closed or no longer read.
+
+Control characters in lines of text are always escaped, because a pipe or a log file often ends up
+on a terminal too. Data, such as JSON and exports, is escaped only on a terminal.
 
 A failed write to these streams does not undo what the command did. It therefore raises
 ``OutputLost``, whose separate exit code cannot be mistaken for a refused request.
@@ -12,6 +15,7 @@ from typing import Final, TextIO
 
 from kvorum.errors import KvorumError
 from kvorum.operating_system import enable_terminal_styles
+from kvorum.terminal_text import escaped
 
 COLUMNS: Final = 80  # The line width to use if the terminal's width is unknown.
 
@@ -66,8 +70,27 @@ def writing(stream: TextIO) -> Iterator[None]:
         raise _output_lost_error(stream, error) from None
 
 
-def write_line(stream: TextIO, text: str) -> None:
-    """Write and flush a line. Raises ``OutputLost``."""
+def rendered(stream: TextIO, text: str, style: str = "") -> str:
+    """Escape a text, and add an ANSI style if the stream supports styles."""
+    text = escaped(text)
+    return f"\x1b[{style}m{text}\x1b[0m" if style and text and takes_styles(stream) else text
+
+
+def rendered_data(lines: bytes) -> bytes:
+    """Escape lines of data if standard output is a real terminal, whatever the environment says."""
+    if not sys.stdout.isatty():
+        return lines
+    text = lines.decode(errors="backslashreplace").replace("\r\n", "\n")  # CSV has CRLF line ends.
+    return escaped(text).encode()
+
+
+def write_line(stream: TextIO, text: str, style: str = "") -> None:
+    """Escape, write and flush a line. Raises ``OutputLost``."""
+    write_rendered(stream, rendered(stream, text, style))
+
+
+def write_rendered(stream: TextIO, text: str) -> None:
+    """Write and flush lines that contain styles, and whose other text is already escaped."""
     with writing(stream):
         stream.write(text + "\n")
         stream.flush()
@@ -79,9 +102,10 @@ def long_output() -> Iterator[Callable[[bytes], None]]:
 
     If the reader closes the pipe early, as ``head`` does, the listing ends without an error.
     """
+    is_shown = sys.stdout.isatty()  # Checked once, because a listing can have millions of lines.
 
     def write(line: bytes) -> None:
-        sys.stdout.buffer.write(line)
+        sys.stdout.buffer.write(rendered_data(line) if is_shown else line)
         sys.stdout.buffer.flush()
 
     try:

@@ -10,7 +10,7 @@ import kvorum
 from kvorum.testing import Cluster
 from tests.support.command_line import Terminal
 
-DELETED_KEYS = [f"gone-{number}" for number in range(12)]
+DELETED_KEYS = [f"gone-{number}" for number in range(11)] + ["gone\x1b[2J"]
 TABLES = ("default", "latest")
 TOMBSTONE_REMOVAL_SECONDS = 300
 
@@ -49,7 +49,8 @@ def test_stale_copies_are_listed_and_exported(terminal: Terminal, tmp_path: Path
     lines = [line.split("\t") for line in terminal.stdout.decode().splitlines()]
     assert lines[0] == ["node", "table", "key", "sort key", "values", "written at", "kept for"]
     listed = {(line[0], line[1], line[2], line[4]) for line in lines[1:]}
-    assert listed == {("c", table, key, "1") for table in TABLES for key in DELETED_KEYS}
+    shown = [*DELETED_KEYS[:-1], r"gone\x1b[2J"]
+    assert listed == {("c", table, key, "1") for table in TABLES for key in shown}
     assert terminal.run("aside", "list", "--limit", "5") == 0
     assert len(terminal.stdout.splitlines()) == 6
     assert "more than 5" in terminal.stderr
