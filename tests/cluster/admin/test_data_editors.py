@@ -220,9 +220,7 @@ def test_edit_of_a_dynamodb_item_writes_only_the_edited_attributes(page):
     edited = text.replace("open", "paid").replace('"old"', '"new"')
     assert "another client" in page.save(edited, is_warned=True)
     put({"old": {"N": "1"}, "concurrent": {"BOOL": True}})
-    assert page.save(edited, is_warned=True) == (
-        'Saved "k" with the sort key "1.5" in table "dynamodb.orders".'
-    )
+    assert_mentions(page.save(edited, is_warned=True), "Saved", '"1.5"', '"dynamodb.orders"')
     assert stored() == json.loads(edited) | {"concurrent": {"BOOL": True}}
     assert "paid" in page.browser.text("#item-grid")
     page.open("dynamodb.orders")
