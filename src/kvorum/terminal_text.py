@@ -68,7 +68,7 @@ def unescaped_bytes(line: bytes) -> bytes | None:
 
 
 def distinct_label(data: bytes) -> str:
-    """Return a label that no other bytes have, and that shows invisible characters.
+    """Return a label that shows the differences between keys that would otherwise look alike.
 
     It escapes backslashes, binary data, unprintable characters, and a space at either end.
     """
