@@ -40,6 +40,11 @@ def _free_ports() -> int:
     return next(first for first in firsts if all(map(_is_free, range(first, first + PORTS))))
 
 
+def process_cpu_seconds(pid: int) -> float:
+    # This is Linux's id of a process's CPU clock, which is finer than the ticks in /proc.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def cpu_seconds() -> float:
     """Return the CPU time of this process and of all its descendants, running or ended."""
     ended = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -47,9 +52,7 @@ def cpu_seconds() -> float:
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.NoSuchProcess, OSError):
             times = process.cpu_times()
-            # This is Linux's id of a process's CPU clock, which is finer than the ticks in /proc.
-            own = time.clock_gettime(~process.pid << 3 | 2)
-            total += own + times.children_user + times.children_system
+            total += process_cpu_seconds(process.pid) + times.children_user + times.children_system
     return total
 
 

@@ -22,6 +22,7 @@ from benchmarks.harness.load import Load, Step
 from benchmarks.harness.results import ROOT
 from benchmarks.maintenance import (
     continuous_backup_costs,
+    layouts,
     long_history,
 )
 from benchmarks.maintenance import small_table as beside
@@ -172,6 +173,14 @@ def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
 
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
     assert [row["read by"] for row in rows] == ["Scan", "keys", "export", "drop"]
+    assert all(row["ratio"] > 0 for row in rows)
+
+
+def test_layouts_benchmark_measures_each_step(tmp_path: Path):
+    plan = layouts.Plan(tables=(12,), records=600, requests=10, rounds=1, quiet_seconds=0.2)
+    rows = layouts.run(plan, Console(quiet=True), tmp_path)
+    steps = ["single gets", "batched gets", "single puts", "batched puts", "backup", "join"]
+    assert [row["step"] for row in rows] == steps
     assert all(row["ratio"] > 0 for row in rows)
 
 
