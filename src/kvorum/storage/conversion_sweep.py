@@ -14,6 +14,7 @@ from typing import Final
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import LEAVES, leaf_of, leaf_start
 from kvorum.storage.engine import Rows
+from kvorum.storage.key_ranges import is_cut_short
 from kvorum.storage.layout_views import ALL_TABLES, EngineScan, View
 
 # Stepping over this many removed rows takes about as long as moving one row.
@@ -28,6 +29,7 @@ class ConversionSweep:
         self._stored_rows = max(stored_rows, 1)
         self._at = SPACE_RECORDS  # The sweep has moved the rows before this engine key.
         self._has_moved_rows = False  # In this sweep.
+        self._step_leaves = LEAVES  # How far the last rows that were moved have reached.
         self.is_finished = False
         self.percent = 0  # How much of the ring the first sweep has covered.
 
@@ -41,16 +43,23 @@ class ConversionSweep:
         return rows
 
     def _read_slice(self, source: View, scan: EngineScan) -> Rows:
-        leaves = LEAVES * SKIPPED_ROWS_PER_MOVE * scan.limit // self._stored_rows
-        end = leaf_start(self._leaf + max(leaves, 1))
+        leaves = max(LEAVES * SKIPPED_ROWS_PER_MOVE * scan.limit // self._stored_rows, 1)
+        end = leaf_start(self._leaf + leaves)
+        # A short range needs seeks in fewer tables, so it is tried first.
+        likely_end = leaf_start(self._leaf + self._step_leaves * 3 // 2 + 1)
+        if likely_end < end and source.tables:
+            rows = source.scan(scan, [(self._at, likely_end)], ALL_TABLES)
+            if is_cut_short(rows, scan.limit, scan.most_bytes):
+                return rows
         rows = source.scan(scan, [(self._at, end)], ALL_TABLES)
         if not rows:
             self._advance(end)
         return rows
 
     def on_moved(self, rows: Rows) -> None:
-        self._has_moved_rows = True
+        first = self._leaf
         self._advance(rows[-1][0] + b"\0")
+        self._has_moved_rows, self._step_leaves = True, max(self._leaf - first, 1)
 
     def _advance(self, key: bytes) -> None:
         self._at = key
