@@ -161,6 +161,26 @@ def test_mysql_engine_reconnects_transparently(mariadb: MariaDb) -> None:
     engine.close()
 
 
+def test_mysql_scan_of_many_ranges_takes_few_statements(mariadb: MariaDb) -> None:
+    engine = open_engine("mysql", "", mariadb.new_database())
+    rows = [(b"%04d" % number, b"value") for number in range(5000)]
+    engine.commit([], [], rows)
+    runs = [(key, key + b"\0") for key, _ in rows[::10]]
+
+    def counted(name: str) -> int:
+        with engine._reader.cursor() as cursor:
+            cursor.execute("SHOW SESSION STATUS LIKE %s", (name,))
+            return int(cursor.fetchone()[1])
+
+    statements, steps = counted("Com_select"), counted("Handler_read_next")
+    assert engine.scan_runs(runs, 1000) == rows[::10]
+    assert counted("Com_select") - statements <= 8
+    assert counted("Handler_read_next") - steps <= 2 * len(runs)
+    assert engine.scan_runs(runs, 100) == rows[:1000:10]
+    assert engine.scan_runs(runs, 1000, 5 * 99) == rows[:1000:10]
+    engine.close()
+
+
 def test_mysql_stats_and_bounded_scans_do_not_fetch_all_values(mariadb: MariaDb) -> None:
     engine = open_engine("mysql", "", mariadb.new_database())
     rows = [(b"\x01%02d" % number, bytes([number]) * 2_000_000) for number in range(15)]

@@ -247,6 +247,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
         runs = list(zip(ends[::2], ends[1::2], strict=False))
         wanted = [row for lo, hi in runs for row in sorted(self.model.items()) if lo <= row[0] < hi]
         assert self.engine.scan_runs(runs, limit) == wanted[:limit]
+        assert self.engine.scan_for_commit(runs, limit, SCAN_BYTES) == wanted[:limit]
 
     @rule(key=keys)
     def get(self, key: bytes) -> None:

@@ -12,11 +12,14 @@ around the following pitfalls:
   therefore reconnects, and until it succeeds, the engine is unavailable for reads and writes.
 - The server reads every value that a statement mentions, and sends all rows of a result. A scan
   therefore streams its rows and cancels the remainder, and counting uses only the keys.
+- Each statement takes a round trip, so a scan of many ranges, such as one for each table, combines
+  them.
 """
 
 from contextlib import closing, suppress
 from copy import copy
 from functools import partial
+from itertools import chain
 from threading import Event, Lock, Thread
 from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Final
@@ -37,9 +40,9 @@ from kvorum.storage.engine import (
     EngineStats,
     Ranges,
     Rows,
-    scan_each,
 )
 from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
+from kvorum.storage.key_ranges import is_cut_short, size_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,6 +60,7 @@ PIECE_BYTES: Final = 4 << 20
 # If more than this many bytes of an unneeded result remain, the query is canceled rather than read
 # to the end.
 DISCARD_BYTES_MAX: Final = 1 << 20
+RUNS_PER_STATEMENT: Final = 64
 CONNECT_SECONDS: Final = 2
 COMMIT_TIMEOUT_SECONDS: Final = 30
 READ_TIMEOUT_SECONDS: Final = 5  # The longest time for which a read may block the event loop.
@@ -224,7 +228,11 @@ class MysqlEngine(Engine):
     ) -> Rows:
         if lo >= hi or limit <= 0:
             return []
-        return self._read(lambda reader: self._scan(reader, lo, hi, limit, reverse, most_bytes))
+        return self._read(lambda reader: self._scan(reader, [(lo, hi)], limit, reverse, most_bytes))
+
+    @override
+    def scan_runs(self, runs: Ranges, limit: int, most_bytes: int = SCAN_BYTES) -> Rows:
+        return self._read(lambda reader: self._scan(reader, runs, limit, False, most_bytes))
 
     @override
     def get_in_thread(self, key: bytes) -> bytes | None:
@@ -234,7 +242,7 @@ class MysqlEngine(Engine):
     @override
     def scan_in_thread(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
         return self._read_in_thread(
-            lambda reader: scan_each(partial(self._scan, reader), runs, limit, reverse, most_bytes)
+            lambda reader: self._scan(reader, runs, limit, reverse, most_bytes)
         )
 
     def _read_in_thread(self, query: "Callable[[Any], list[Any]]") -> list[Any]:
@@ -261,17 +269,30 @@ class MysqlEngine(Engine):
         return rows
 
     def _scan(
-        self, connection: Any, lo: bytes, hi: bytes, limit: int, reverse: bool, most_bytes: int
+        self, connection: Any, runs: Ranges, limit: int, reverse: bool, most_bytes: int
     ) -> Rows:
+        rows: Rows = []
+        for first in range(0, len(runs), RUNS_PER_STATEMENT):
+            if is_cut_short(rows, limit, most_bytes):
+                break
+            some, bytes_left = runs[first : first + RUNS_PER_STATEMENT], most_bytes - size_of(rows)
+            rows += self._select_runs(connection, some, limit - len(rows), reverse, bytes_left)
+        return rows
+
+    def _select_runs(
+        self, connection: Any, runs: Ranges, limit: int, reverse: bool, most_bytes: int
+    ) -> Rows:
+        # Without the hint, the server might prefer reading the whole table to many ranges.
         statement = (
-            "SELECT k, v FROM kvorum_records WHERE k >= %s AND k < %s "
+            "SELECT k, v FROM kvorum_records FORCE INDEX (PRIMARY) "
+            f"WHERE {' OR '.join(['k >= %s AND k < %s'] * len(runs))} "
             f"ORDER BY k{' DESC' if reverse else ''} LIMIT %s"
         )
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         cursor = connection.cursor(SSCursor)
         try:
-            cursor.execute(statement, (lo, hi, limit))
+            cursor.execute(statement, (*chain.from_iterable(runs), limit))
             while size <= most_bytes and (row := cursor.fetchone()):
                 rows.append(row)
                 size += len(row[1])
