@@ -43,7 +43,7 @@ RATE: Final = 200  # Single requests a second, for each node.
 BATCH: Final = 500
 BATCHED_PER_SINGLE: Final = 20  # A round sends this many times as many requests in batches.
 QUIET_SHARE: Final = 0.02  # Of a core.
-POLL_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.5
 
 
 class Plan(NamedTuple):
@@ -55,7 +55,9 @@ class Plan(NamedTuple):
     rounds: int = 3
     engine: str = "lmdb"
     is_compiled: bool = False
-    quiet_seconds: float = 1.5  # A node that is idle for this long has finished its work.
+    # A node that is idle for this long has finished its work. It takes up to two seconds to begin
+    # the flush that removes moved partitions.
+    quiet_seconds: float = 2.5
 
 
 class Requests(NamedTuple):
@@ -171,7 +173,8 @@ class _Node:
             with suppress(kvorum.KvorumError):  # The new node may not respond yet.
                 partitions = client.learn_topology().partitions
                 owners = {owner for partition in partitions for owner in partition.owners}
-                return len(owners) == 2 and not any(partition.others for partition in partitions)
+                if len(owners) == 2 and not any(partition.others for partition in partitions):
+                    return not client.status("a").partitions_kept
             return False
 
         session.stop("a")
