@@ -79,6 +79,8 @@ class FlushThreads:
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
         self._stopping = Event()
+        # Optional work gives way while this is set, because a flush or the stop is waiting for it.
+        self._must_yield = Event()
         self._is_stopped = False  # The same for the event loop, which tests it in every iteration.
         self._threads = [
             Thread(target=_work, args=(self._syncs,), name="kvorum-syncer", daemon=True),
@@ -125,13 +127,9 @@ class FlushThreads:
 
     def _begin_check(self) -> None:
         requested, unfinished = self._requested_checks, self._unfinished_check
-        if (requested or unfinished) and not (self._is_checking or self._is_check_interrupted()):
+        if (requested or unfinished) and not (self._is_checking or self._flushing):
             self._is_checking, self._requested_checks, self._unfinished_check = True, [], []
             self._flushes.put(partial(self._check_structure, requested, unfinished))
-
-    def _is_check_interrupted(self) -> bool:
-        """Return whether a check must give way. The flush thread calls this too."""
-        return self._flushing or self._is_stopped
 
     def _begin_flush(self) -> None:
         frozen = self._buffer.flushable
@@ -142,6 +140,7 @@ class FlushThreads:
             commit = MemtableFlush(self._buffer.layout, frozen)
             self._call_loop(partial(self._flush_on_loop, commit, frozen))
         else:
+            self._must_yield.set()
             self._flushes.put(partial(self._flush, frozen))
 
     # Methods that run on the event loop and handle the threads' results.
@@ -212,6 +211,7 @@ class FlushThreads:
         self._report(partial(self._on_synced, ticket, error))
 
     def _flush(self, frozen: Memtable) -> None:
+        self._must_yield.clear()
         if self._has_failed:
             return
         error = None
@@ -287,20 +287,22 @@ class FlushThreads:
                 self._compact()
         except EngineFull:
             if self._flushes.empty():
-                self._stopping.wait(TRIM_PAUSE_SECONDS)
+                self._must_yield.wait(TRIM_PAUSE_SECONDS)
                 self._flushes.put(self._trim)
         except Exception as failure:
             self._has_failed = True
             self._report(partial(self._fail, failure))
 
     def _check_structure(self, requested: Ranges, ranges: Ranges) -> None:
+        if self._stopping.is_set():
+            return
         buffer = self._buffer
         for lo, hi in requested:
             for low, high in buffer.layout.stored_ranges(lo, hi):
                 add_range(ranges, low, high)
         unfinished: Ranges = []
         try:
-            unfinished = buffer.engine.check_ranges(ranges, self._is_check_interrupted)
+            unfinished = buffer.engine.check_ranges(ranges, self._must_yield.is_set)
         except EngineFailed as error:  # The next scrub makes up for a transient failure.
             self._report(partial(buffer.on_engine_error, error))
         self._report(partial(self._on_checked, unfinished))
@@ -321,7 +323,7 @@ class FlushThreads:
                 raise
             if not has_more or not self._flushes.empty():
                 return
-            self._stopping.wait(min(monotonic() - began, COMPACTION_PAUSE_SECONDS_MAX))
+            self._must_yield.wait(min(monotonic() - began, COMPACTION_PAUSE_SECONDS_MAX))
 
     def _report(self, result: Job) -> None:
         self._results.put(result)
@@ -335,6 +337,7 @@ class FlushThreads:
         """
         self._is_stopped = True
         self._stopping.set()
+        self._must_yield.set()
         self._syncs.put(None)
         self._flushes.put(None)
         for thread in self._threads:

@@ -276,3 +276,22 @@ def test_flush_interrupts_a_check_which_continues_afterwards(begin: Begin) -> No
     engine.may_finish.set()
     loop.run_until(lambda: len(engine.checks) == 2)
     assert engine.checks[1] == [(b"a", b"b"), (b"x", b"y")]
+
+
+@pytest.mark.pure
+def test_flush_does_not_wait_for_the_retry_of_a_failed_compaction(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum.server.disk.flush_threads.TRIM_PAUSE_SECONDS", 3600)
+    has_failed = Event()
+
+    class Cramped(SlowEngine):
+        def compact(self, is_requested: bool) -> bool:
+            has_failed.set()
+            raise EngineFull("no space for a copy")
+
+    loop = begin(Cramped())
+    assert has_failed.wait(10)
+    loop.run_iteration(b"1", b"2", b"3")
+    loop.run_until(lambda: loop.buffer.empty)
+    assert loop.engine.get(b"1") is not None
