@@ -51,9 +51,7 @@ class Lab:
             self.keys[name] = self._key_of_each_partition(name)
         assert not self.failing_tables()
         cluster.sleep(1.5)
-        self.node.store.buffer.flush_requested = True
-        self.b.process.keep_disk_busy()
-        cluster.sleep(0.1)
+        self.flush()
         self.led = next(iter(self.node.feature(AtomicTables).groups.leaders))
         self._keep_sampling()
 
@@ -102,6 +100,11 @@ class Lab:
             assert not (is_allowed and node.conditions.find(action, partition))
 
     # Steps of the scenarios.
+
+    def flush(self):
+        self.node.store.buffer.flush_requested = True
+        self.b.process.keep_disk_busy()
+        self.cluster.sleep(0.1)
 
     def lose_c(self):
         if not self.is_alone:
@@ -201,6 +204,9 @@ def replace_disk(lab):
 
 
 def make_record_unreadable(lab):
+    # A second flush removes the record from the write-ahead log, which would otherwise restore it.
+    lab.client.table("sloppy").put("other", b"v", w=3)
+    lab.flush()
     row = lab.row_of("atomic", lab.keys["atomic"][lab.led])
     lab.lose_c()
     lab.b.has_damaged_files = True
