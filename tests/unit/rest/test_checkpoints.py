@@ -147,6 +147,13 @@ def test_outage_is_not_taken_for_an_expired_id():
     assert [type(result) for result in results] == [QuorumNotMet]
 
 
+def test_ids_that_readers_have_saved_keep_their_meaning():
+    whole = b"eJwztDBABuY6BgAgyQNtc2VhdHMuLi4"
+    relative = b"eJwz0DHQMQAAAr0A6XNlYXRzLi4uMDEyMzQ1Njc4OWFiY2RlZnicM9bRNQQAAd8Avg"
+    assert parse_event_id(whole) == EventId([1_800_000_000_000_007, 0], TABLE_ID)
+    assert parse_event_id(relative) == EventId([3, -1], TABLE_ID, b"0123456789abcdef")
+
+
 @pytest.mark.parametrize("tail", [b"1234", bytes(24), bytes(24) + pack_numbers([0]) + b"x"])
 def test_malformed_id_is_rejected(tail):
     with pytest.raises(ValueError, match=r"."):
