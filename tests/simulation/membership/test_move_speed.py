@@ -100,8 +100,11 @@ def test_long_move_reports_true_sizes_and_estimates():
         cluster.sleep(0.5)
     middle_at, middle = estimates[len(estimates) // 2]
     assert middle > 3
-    # The estimate covers the transfer. Status reports the verification after it separately.
-    transferred_at = min(at for at, count in received.items() if count == max(received.values()))
+    # The estimate covers the transfer. Status reports the verification after it separately. That
+    # verification can still fetch a record that a client has just written, so the last few records
+    # do not count.
+    nearly_all = 0.999 * max(received.values())
+    transferred_at = min(at for at, count in received.items() if count >= nearly_all)
     assert middle == pytest.approx(transferred_at - middle_at, rel=0.5)
 
     decommission(world, world.machines[4])
