@@ -84,6 +84,18 @@ def enable_terminal_styles() -> None:
                 kernel.SetConsoleMode(handle, mode.value | virtual_terminal_processing)
 
 
+def is_in_foreground() -> bool:
+    """Return whether a terminal sends Ctrl-C to this process and its children."""
+    if sys.platform == "win32":
+        return True
+    else:
+        try:
+            with open(TERMINAL_DEVICE, "rb") as terminal:
+                return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+        except OSError:
+            return False  # The process has no terminal.
+
+
 def limit_malloc_arenas(count: int) -> None:
     """Make new threads share this many of glibc's heaps, unless ``MALLOC_ARENA_MAX`` is set."""
     if sys.platform == "linux" and "MALLOC_ARENA_MAX" not in os.environ:

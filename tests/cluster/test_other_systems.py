@@ -153,7 +153,7 @@ def test_commands_that_start_nodes_recommend_wsl_on_windows(monkeypatch):
     ]
     assert {"up", "serve", "demo"} <= set(names)
     for name in names:
-        message = kvorum(name, code=2)
+        message = kvorum(*name.split(), code=2)
         assert_mentions(message, f"kvorum {name}", "Linux", "macOS", "WSL")
     program = "from kvorum.testing import Processes\nwith Processes(): pass"
     assert_mentions(python("-c", program, code=1), "WSL", "container")

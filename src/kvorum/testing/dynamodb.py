@@ -6,6 +6,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -56,17 +57,7 @@ class DynamoDB:
 
         A region that is already set in the environment is kept.
         """
-        region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION")
-        return {
-            "AWS_ENDPOINT_URL_DYNAMODB": self.endpoint_url,
-            "AWS_ENDPOINT_URL_DYNAMODB_STREAMS": self.endpoint_url,
-            "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
-            "AWS_ACCESS_KEY_ID": "testing",
-            "AWS_SECRET_ACCESS_KEY": "testing",
-            "AWS_REGION": region or DEFAULT_REGION,
-            "AWS_DEFAULT_REGION": region or DEFAULT_REGION,
-            **_without_proxy(self._node.member.host),
-        }
+        return variables_for(self.endpoint_url)
 
     def load(
         self, folder: str | os.PathLike[str], parameters: Mapping[str, str] | None = None
@@ -186,6 +177,21 @@ class DynamoDB:
         if response.status != 200:
             raise (ValueError if response.status < 500 else CommandFailed)(document["message"])
         return document
+
+
+def variables_for(endpoint_url: str) -> dict[str, str]:
+    """Return the environment variables that point AWS SDKs to an endpoint."""
+    region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION")
+    return {
+        "AWS_ENDPOINT_URL_DYNAMODB": endpoint_url,
+        "AWS_ENDPOINT_URL_DYNAMODB_STREAMS": endpoint_url,
+        "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+        "AWS_ACCESS_KEY_ID": "testing",
+        "AWS_SECRET_ACCESS_KEY": "testing",
+        "AWS_REGION": region or DEFAULT_REGION,
+        "AWS_DEFAULT_REGION": region or DEFAULT_REGION,
+        **_without_proxy(str(urlsplit(endpoint_url).hostname)),
+    }
 
 
 def _without_proxy(host: str) -> dict[str, str]:

@@ -33,7 +33,7 @@ class Command(NamedTuple):
         """Import and return the function. Raises ``SettingsInvalid`` on an unsupported platform."""
         module, _, name = self.import_path.partition(":")
         if self.needs_posix:
-            require_posix(f"kvorum {name.replace('_', '-')}")
+            require_posix(f"kvorum {next(words for words, one in NAMES.items() if one == self)}")
         function: Callable[..., int | None] = getattr(import_module(module), name)
         return function
 
@@ -63,6 +63,16 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.local.dynamodb:dynamodb",
             "Run a single node with the DynamoDB API until Ctrl-C, as a replacement for DynamoDB "
             "Local.",
+            needs_posix=True,
+        ),
+        "dynamodb run": Command(
+            "kvorum.cli.local.dynamodb_tests:run",
+            "Run a test command on in-memory nodes with the DynamoDB API.",
+            needs_posix=True,
+        ),
+        "dynamodb check": Command(
+            "kvorum.cli.local.dynamodb_tests:check",
+            "Run a test command, such as npm test, and report the program's DynamoDB bugs.",
             needs_posix=True,
         ),
         "demo": Command(

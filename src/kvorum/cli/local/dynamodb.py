@@ -128,6 +128,9 @@ def dynamodb(
 
     The arguments of DynamoDB Local, such as -inMemory, -sharedDb, -dbPath, -port and -cors, are
     accepted too.
+
+    To start nodes only for the duration of a test command, use kvorum dynamodb run or kvorum
+    dynamodb check.
     """
     behaviors = _behaviors(strict, without or [])
     api = read_address("--dynamodb", listen)
@@ -145,7 +148,8 @@ def dynamodb(
                 "who connects could read and write all data. To accept this risk, add "
                 "--allow-insecure-network"
             )
-    loader = _loader(load, parameter or [], str(addresses["--port"]))
+    load_tables = table_loader(load, parameter or [])
+    loader = _Loader(partial(load_tables, str(addresses["--port"]))) if load_tables else None
     # Ignore KVORUM_SECURE. This node does not use TLS, so the variable must be meant for another
     # cluster.
     os.environ.pop(SECURE_VARIABLE, None)
@@ -191,8 +195,8 @@ def _behaviors(strict: bool, without: list[str]) -> frozenset[Behavior]:
         raise SettingsInvalid(f"--without: {error}") from None
 
 
-def _loader(load: Path | None, assignments: list[str], address: str) -> "_Loader | None":
-    """Read the files of ``--load``, and return the thread that creates their tables."""
+def table_loader(load: Path | None, assignments: list[str]) -> Callable[[str], None] | None:
+    """Read the files of ``--load``, and return a function that loads them at a native address."""
     for assignment in assignments:
         if load is None or "=" not in assignment:
             raise SettingsInvalid(f"--parameter {assignment} needs --load and the form NAME=VALUE")
@@ -202,7 +206,7 @@ def _loader(load: Path | None, assignments: list[str], address: str) -> "_Loader
     from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
 
     seeds = read_seeds(load, dict(assignment.split("=", 1) for assignment in assignments))
-    return _Loader(lambda: load_seeds(seeds, address))
+    return partial(load_seeds, seeds)
 
 
 def _topology(data: Path | None, port: int, engine: str) -> Topology:

@@ -17,6 +17,8 @@ from kvorum.testing.strict.call_sites import Line
 
 # The names of behaviors follow, and then optionally a reason.
 COMMENT: Final = re.compile(r"#\s*kvorum:\s*accept\b")
+SCRIPT_COMMENT: Final = re.compile(r"(//|/\*)\s*kvorum:\s*accept\b")
+SCRIPT_FILE: Final = re.compile(r"\.[cm]?[jt]sx?$")  # JavaScript and TypeScript.
 Behaviors = frozenset[Behavior]
 
 
@@ -43,7 +45,9 @@ class AcceptedFindings:
         accepted = Behaviors()
         for line in lines:
             if line.path not in self._commented:
-                self._commented[line.path] = self._read_comments(line)
+                is_script = SCRIPT_FILE.search(line.path)
+                read = self._read_script_comments if is_script else self._read_comments
+                self._commented[line.path] = read(line)
             accepted |= self._commented[line.path].get(line.number, Behaviors())
             places = [(line.file, place) for place in ("", str(line.number), line.function)]
             places += [(folder.as_posix(), "") for folder in PurePath(line.file).parents]
@@ -71,16 +75,36 @@ class AcceptedFindings:
             match = COMMENT.search(token.string) if token.type == tokenize.COMMENT else None
             if match is None:
                 continue
-            words = re.findall(r"[\w-]+", token.string[match.end() :])
-            behaviors = behaviors_named(takewhile(frozenset(Behavior).__contains__, words))
-            if not behaviors:
-                self.invalid_comments.append(
-                    f"the comment at {line.file}:{token.start[0]} has no effect, because it does "
-                    f"not begin with a behavior of strict mode; name one of {', '.join(Behavior)}"
-                )
+            behaviors = self._named_in(token.string[match.end() :], line.file, token.start[0])
             for number in next((one for one in statements if token.start[0] < one.stop), ()):
                 accepted[number] |= behaviors
         return accepted
+
+    def _read_script_comments(self, line: Line) -> dict[int, Behaviors]:
+        """Read a line's file. A comment applies to its own line, or else to the next line of code.
+
+        It also applies to the lines that continue a chain of method calls.
+        """
+        accepted: dict[int, Behaviors] = {}
+        above = previous = Behaviors()
+        for number, text in enumerate(map(str.strip, linecache.getlines(line.path)), 1):
+            if match := SCRIPT_COMMENT.search(text):
+                above |= self._named_in(text[match.end() :], line.file, number)
+            if text and not text.startswith(("//", "/*", "*")):
+                previous = accepted[number] = above | previous if text.startswith(".") else above
+                above = Behaviors()
+        return accepted
+
+    def _named_in(self, text: str, file: str, number: int) -> Behaviors:
+        """Return the behaviors with which the rest of a comment begins."""
+        words = re.findall(r"[\w-]+", text)
+        behaviors = behaviors_named(takewhile(frozenset(Behavior).__contains__, words))
+        if not behaviors:
+            self.invalid_comments.append(
+                f"the comment at {file}:{number} has no effect, because it does not begin with a "
+                f"behavior of strict mode; name one of {', '.join(Behavior)}"
+            )
+        return behaviors
 
 
 def _own_lines(statement: ast.stmt) -> range:

@@ -120,16 +120,17 @@ def place_of(finding: dict[str, Any]) -> str:
 
 
 def description_of(finding: dict[str, Any]) -> Iterator[str]:
-    failed = finding["failed_tests"]
+    heading, failed = f"{place_of(finding)}: [{finding['behavior']}]", finding["failed_tests"]
     tests = counted(len(failed), "failed test") if failed else "no test notices it"
-    yield f"{place_of(finding)}: [{finding['behavior']}] {tests}"
+    yield heading if failed is None else f"{heading} {tests}"  # None if the tests are unknown.
     yield f"    {finding['problem']}"
     yield f"    Fix: {finding['fix']}"
 
 
-def how_to_accept(findings: list[dict[str, Any]]) -> Iterator[str]:
+def how_to_accept(findings: list[dict[str, Any]], comment: str = "#") -> Iterator[str]:
     if known := next((one for one in findings if one["file"]), None):
-        yield f"To accept a finding, mark its line, as in: # kvorum: accept {known['behavior']}"
+        mark = f"{comment} kvorum: accept {known['behavior']}"
+        yield f"To accept a finding, mark its line, as in: {mark}"
 
 
 def counted(count: int, noun: str) -> str:

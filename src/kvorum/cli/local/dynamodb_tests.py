@@ -1,0 +1,185 @@
+"""``kvorum dynamodb run`` and ``kvorum dynamodb check``, which run a test command on nodes."""
+
+import os
+from collections.abc import Callable
+from contextlib import closing, redirect_stderr, redirect_stdout
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from threading import Lock
+from typing import Annotated, Any, Final, NamedTuple
+
+from kvorum.cli.framework.error_handling import REFUSED, using
+from kvorum.cli.framework.output import BOLD, RED, Styled, out
+from kvorum.cli.local.dynamodb import Parameters, SeedFolder, table_loader
+from kvorum.emulator.behaviors import Behavior, behaviors_named
+from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.testing.check.report import finding_lines, title_of
+from kvorum.testing.command import verdicts
+from kvorum.testing.command.gateway import Gateway
+from kvorum.testing.command.probes import Probes
+from kvorum.testing.command.process import Settings, run_command
+from kvorum.testing.command.worker_nodes import NO_WORKER, WorkerNodes
+from kvorum.testing.strict.accepted_findings import AcceptedFindings
+from kvorum.testing.strict.findings import counted, how_to_accept, write_document
+
+NO_CALLS: Final = (
+    "No DynamoDB call reached the node, so nothing was checked. The tests may mock their client, "
+    "or come from a cache, which go test -count=1 avoids. Outside Node.js, a client must use the "
+    "endpoint in AWS_ENDPOINT_URL_DYNAMODB. If it has a fixed endpoint, such as localhost:8000, "
+    "add --listen-port 8000."
+)
+ONLY_TESTS: Final = "Nothing was checked, because all calls came from test code or node_modules."
+
+Words = Annotated[list[str], "COMMAND...", "The test command and its arguments, after --."]
+Behaviors = Annotated[
+    list[str] | None,
+    "--with BEHAVIOR",
+    f"Add a behavior of strict mode, which can also fail correct tests: {', '.join(Behavior)}, or "
+    "all. Repeat the option for each one.",
+]
+Accepted = Annotated[
+    list[str] | None,
+    "--accept ENTRY",
+    "Accept findings, as in 'src/cart.ts:12 short-pages' or 'carts:Scan short-pages'. The place is "
+    "PATH[:LINE or FUNCTION] or TABLE[:OPERATION]. Repeat the option for each one.",
+]
+FindingsFile = Annotated[Path | None, "--findings FILE", "Also write the report as JSON."]
+
+
+class NodeOptions(NamedTuple):
+    load: SeedFolder = None
+    parameter: Parameters = None
+    listen_port: Annotated[
+        int,
+        "--listen-port PORT",
+        "Listen on this port of 127.0.0.1, not on a free one, for clients with a fixed endpoint.",
+        {"min": 1, "max": 65535},
+    ] = 0
+    shared_node: Annotated[
+        bool, "--shared-node", "Let all jest or vitest workers share one node and its tables."
+    ] = False
+
+
+class _Run(NamedTuple):
+    """The result of a test command."""
+
+    exit_code: int
+    has_calls: bool
+    explanations: list[dict[str, Any]]
+    uses: dict[str, verdicts.Use]
+
+
+def run(command: Words, options: NodeOptions) -> int:
+    """Run a test command on in-memory nodes with the DynamoDB API.
+
+    The command gets the endpoint in AWS_ENDPOINT_URL_DYNAMODB, and dummy credentials. In Node.js,
+    every DynamoDB client is redirected, and each jest or vitest worker has a node of its own.
+
+    Exits with the command's exit code.
+    """
+    exit_code = _run(command, options, None, frozenset()).exit_code
+    out.json({"command_exit_code": exit_code})
+    return exit_code
+
+
+def check(
+    command: Words,
+    options: NodeOptions,
+    behaviors: Behaviors = None,
+    accept: Accepted = None,
+    findings: FindingsFile = None,
+) -> int:
+    """Run a test command, such as npm test, and report the program's DynamoDB bugs.
+
+    The command runs once, as with kvorum dynamodb run. The check finds the calls that ignore
+    further pages or unprocessed items, also if their tests pass. In Node.js, it names their lines.
+
+    Exits with the command's exit code if that is not 0. Otherwise, it exits with 1 if it has found
+    a bug, or if no call has reached a node.
+    """
+    chosen, accepted = _behaviors(behaviors or []), _accepted(accept or [])
+    probes = Probes(Path.cwd(), accepted)
+    result = _run(command, options, probes, chosen)
+    judged = [*verdicts.judge_calls(probes.calls, result.uses)]
+    if result.exit_code:
+        judged += verdicts.judge_explanations(result.explanations, probes.lines)
+    document = verdicts.document_of(judged, has_failed=result.exit_code != 0)
+    document |= {"checked_calls": probes.program_calls, "command_exit_code": result.exit_code}
+    for message in accepted.invalid_comments:
+        out.note(message)
+    _show(document, result.has_calls)
+    if findings is not None:
+        with using(findings):
+            write_document(findings, document)
+    return result.exit_code or (REFUSED if document["findings"] or not result.has_calls else 0)
+
+
+def _behaviors(names: list[str]) -> frozenset[Behavior]:
+    try:
+        named = behaviors_named(name for name in names if name != "all")
+    except ValueError as error:
+        raise SettingsInvalid(f"--with: {error}") from None
+    return frozenset(Behavior) if "all" in names else named
+
+
+def _accepted(entries: list[str]) -> AcceptedFindings:
+    try:
+        return AcceptedFindings(entries)
+    except ValueError as error:
+        raise SettingsInvalid(f"--accept: {error}") from None
+
+
+def _run(
+    words: list[str], options: NodeOptions, probes: Probes | None, behaviors: frozenset[Behavior]
+) -> _Run:
+    load = _silenced(table_loader(options.load, options.parameter or []))
+    with (
+        TemporaryDirectory(prefix="kvorum-", ignore_cleanup_errors=True) as folder,
+        closing(WorkerNodes(load, behaviors)) as nodes,
+        Gateway(options.listen_port, nodes, probes.respond if probes else None) as gateway,
+    ):
+        nodes.node_of(NO_WORKER)  # An invalid table must be reported before any test runs.
+        settings = Settings(gateway.endpoint_url, folder, not options.shared_node, bool(probes))
+        with gateway.serving():
+            exit_code = run_command(words, settings, is_stdout_reserved=out.as_json)
+        if gateway.errors:
+            raise CommandFailed(min(gateway.errors))
+        uses = verdicts.read_uses(Path(folder), Path.cwd())
+        return _Run(exit_code, gateway.has_calls, nodes.explanations(), uses)
+
+
+def _silenced(load: Callable[[str], None] | None) -> Callable[[str], None]:
+    """Keep the progress of loading out of the tests' output, because each reset loads again."""
+    lock = Lock()  # The standard streams belong to all threads.
+
+    def load_silently(address: str) -> None:
+        if load is not None:
+            with lock, open(os.devnull, "w") as sink, redirect_stdout(sink), redirect_stderr(sink):
+                load(address)
+
+    return load_silently
+
+
+def _show(document: dict[str, Any], has_calls: bool) -> None:
+    out.json(document)
+    out.line()
+    out.line(Styled(title_of(document), RED if document["findings"] else BOLD))
+    findings = [*document["findings"], *document["risks"], *document["unproved"]]
+    for line in finding_lines(document, True, "--findings FILE"):
+        out.line(line)
+    for line in how_to_accept(findings, comment="//"):
+        out.line(line)
+    if lineless := next((one for one in findings if not one["file"]), None):
+        out.line(
+            "A call without a line may be a test's own. To accept its finding, add: "
+            f"--accept 'TABLE:OPERATION {lineless['behavior']}'"
+        )
+    if calls := document["checked_calls"]:
+        out.line(f"Checked {counted(calls, 'DynamoDB call')}.")
+    else:
+        out.line(ONLY_TESTS if has_calls else NO_CALLS)
+    if calls and document["command_exit_code"]:
+        out.line(
+            f"The command failed with exit code {document['command_exit_code']}. To see whether it "
+            "fails without the check too, use kvorum dynamodb run."
+        )

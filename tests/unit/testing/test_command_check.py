@@ -1,0 +1,174 @@
+"""The rules of ``kvorum dynamodb check``, for calls to a node that gives fixed responses."""
+
+import json
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from kvorum.emulator.behaviors import Behavior
+from kvorum.testing.command.calls import is_test
+from kvorum.testing.command.forwarding import Request, Response
+from kvorum.testing.command.probes import Probes
+from kvorum.testing.command.verdicts import Use, document_of, judge_calls
+from kvorum.testing.strict.accepted_findings import AcceptedFindings
+from kvorum.testing.strict.call_sites import Line
+
+ROOT = Path("/project")
+
+
+class Check:
+    """A check of a table that has ``items`` items."""
+
+    def __init__(self, items=3, accepted=()):
+        self.probes = Probes(ROOT, AcceptedFindings(accepted))
+        self.items = items
+        self.uses = {}
+        self.received = []
+
+    def _node(self, request):
+        document = json.loads(request.body)
+        self.received.append(document)
+        response = {"UnprocessedItems": {}}
+        if request.operation == "Scan":
+            count = 0 if "ExclusiveStartKey" in document else self.items
+            response = {"Items": [{}] * count, "ScannedCount": count}
+            if document.get("Limit") == count:
+                response["LastEvaluatedKey"] = {"id": {"N": str(count)}}
+        return Response(200, {}, json.dumps(response).encode())
+
+    def call(self, operation, document, use=None, worker=""):
+        """Make a call, which comes from Node.js if it has a ``use``."""
+        headers = {"x-amz-target": f"DynamoDB_20120810.{operation}"}
+        if use is not None:
+            self.uses[name := str(len(self.uses))] = use
+            stack = quote(json.dumps([[f"{ROOT}/shop.js", 1, "run"]]))
+            headers |= {"x-kvorum-call": name, "x-kvorum-stack": stack}
+        request = Request("POST", "/", headers, json.dumps(document).encode())
+        return self.probes.respond(request, worker, self._node).document
+
+    def report(self):
+        document = document_of(judge_calls(self.probes.calls, self.uses), has_failed=False)
+        return {key: [one["problem"] for one in found] for key, found in document.items() if found}
+
+
+def batch(count):
+    writes = [{"PutRequest": {"Item": {"id": {"N": str(number)}}}} for number in range(count)]
+    return {"RequestItems": {"orders": writes}}
+
+
+@pytest.mark.parametrize(
+    ("items", "members", "use", "levels"),
+    [
+        (3, {}, None, ["findings"]),
+        (2, {}, None, ["unproved"]),
+        (1, {}, None, []),
+        (3, {"Limit": 3}, None, []),
+        (3, {}, Use(is_read=True), ["findings"]),
+        (0, {}, Use(is_read=True), ["unproved"]),
+        (3, {}, Use(is_read=True, is_asked=True), []),
+        (3, {}, Use(), []),
+        (3, {"Limit": 3}, Use(is_read=True), []),
+        (3, {"Limit": 3, "FilterExpression": "a = :a"}, Use(is_read=True), ["unproved"]),
+    ],
+)
+def test_level_of_a_scan_without_a_next_request(items, members, use, levels):
+    check = Check(items)
+    assert len(check.call("Scan", {"TableName": "orders", **members}, use)["Items"]) == items
+    assert [*check.report()] == levels
+
+
+def test_one_call_that_reads_the_key_clears_its_line():
+    check = Check()
+    check.call("Scan", {"TableName": "orders"}, Use(is_read=True))
+    check.call("Scan", {"TableName": "orders"}, Use(is_read=True, is_asked=True))
+    assert check.report() == {}
+
+
+@pytest.mark.parametrize(("worker", "levels"), [("1", []), ("2", ["findings"])])
+def test_only_the_same_worker_can_request_the_next_page(worker, levels):
+    check = Check()
+    key = check.call("Scan", {"TableName": "orders"}, worker="1")["LastEvaluatedKey"]
+    check.call("Scan", {"TableName": "orders", "ExclusiveStartKey": key}, worker=worker)
+    assert [*check.report()] == levels
+
+
+def test_unprocessed_write_is_applied_and_may_be_sent_again_on_its_own():
+    check = Check()
+    (write,) = check.call("BatchWriteItem", batch(2))["UnprocessedItems"]["orders"]
+    assert check.received == [batch(2)]
+    assert [*check.report()] == ["findings"]
+    check.call("PutItem", {"TableName": "orders", **write["PutRequest"]})
+    assert check.report() == {}
+
+
+def test_repeated_batch_succeeds_and_does_not_excuse_the_first():
+    check = Check()
+    assert check.call("BatchWriteItem", batch(3))["UnprocessedItems"]
+    assert not check.call("BatchWriteItem", batch(3))["UnprocessedItems"]
+    assert [*check.report()] == ["findings"]
+
+
+@pytest.mark.parametrize(
+    ("size", "is_asked", "levels"),
+    [(2, False, ["findings"]), (2, True, ["unproved"]), (1, False, ["unproved"]), (1, True, [])],
+)
+def test_level_of_a_watched_batch_without_a_retry(size, is_asked, levels):
+    check = Check()
+    check.call("BatchWriteItem", batch(size), Use(is_asked=is_asked))
+    assert [*check.report()] == levels
+
+
+def test_unrelated_write_of_the_same_item_does_not_excuse_an_ignored_batch():
+    check = Check()
+    (write,) = check.call("BatchWriteItem", batch(2), Use())["UnprocessedItems"]["orders"]
+    check.call("PutItem", {"TableName": "orders", **write["PutRequest"]}, Use())
+    assert [*check.report()] == ["findings"]
+
+
+def test_generated_table_names_give_one_finding():
+    check = Check()
+    for name in ("orders-1767225600", "orders-1b4e28ba-2fa1-11d2-883f-0016d3cca427"):
+        check.call("Scan", {"TableName": name})
+    (problem,) = check.report()["findings"]
+    assert problem.startswith("Scan on orders-* ")
+
+
+@pytest.mark.parametrize(
+    ("place", "is_accepted"), [("orders", True), ("orders:Scan", True), ("orders:Query", False)]
+)
+def test_accepted_table_gets_no_probe(place, is_accepted):
+    check = Check(accepted=[f"{place} short-pages"])
+    page = check.call("Scan", {"TableName": "orders"})
+    assert ("LastEvaluatedKey" not in page, not check.report()) == (is_accepted, is_accepted)
+
+
+@pytest.mark.parametrize("document", [[], {"RequestItems": 1}, {"RequestItems": {"orders": [{}]}}])
+def test_malformed_request_reaches_the_node_unchanged(document):
+    check = Check()
+    check.call("BatchWriteItem", document)
+    assert (check.received, check.report()) == ([document], {})
+
+
+def test_script_comment_applies_to_its_line_or_to_the_next_chain_of_calls(tmp_path):
+    file = tmp_path / "shop.ts"
+    file.write_text(
+        "a(); // kvorum: accept short-pages\n"
+        "b();\n"
+        "/* kvorum: accept short-pages */\n"
+        "await client\n"
+        "  .query();\n"
+        "c(); // kvorum: accept everything\n"
+    )
+    accepted = AcceptedFindings([])
+    lines = [Line("shop.ts", number, "", str(file)) for number in range(1, 7)]
+    numbers = [one.number for one in lines if Behavior.SHORT_PAGES in accepted.behaviors([one])]
+    assert numbers == [1, 4, 5]
+    assert "shop.ts:6" in accepted.invalid_comments[0]
+
+
+def test_test_code_is_recognized_by_its_path():
+    tests = "a.test.ts src/a.spec.js a.e2e-spec.ts src/__tests__/a.ts jest.setup.js setupTests.ts"
+    programs = "src/latest.ts src/contest.js src/setup.ts src/specification.ts /test/shop/a.js"
+    files = [*tests.split(), *programs.split()]
+    assert [file for file in files if is_test(Line(file, 1, "", ""))] == tests.split()
