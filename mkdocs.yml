@@ -75,6 +75,7 @@ nav:
       - Python client: reference/python.md
       - HTTP API: reference/http.md
       - DynamoDB API in detail: reference/dynamodb.md
+      - DynamoDB checks in detail: reference/dynamodb-testing.md
       - Expiry and clocks: reference/expiry.md
       - Settings: reference/settings.md
       - Metrics: reference/metrics.md

@@ -28,6 +28,9 @@ CONDA_PYTHON = (
 )
 KUBERNETES_PROGRAMS = os.environ.get("KVORUM_TEST_KUBERNETES", "/opt/kvorum-kubernetes") + "/bin"
 EVENTSOURCE = os.environ.get("KVORUM_TEST_NODE", "/opt/kvorum-node") + "/node_modules/eventsource"
+NODE_SUITE_MODULES = (
+    os.environ.get("KVORUM_TEST_NODE_SUITES", "/opt/kvorum-node-suites") + "/node_modules"
+)
 LAMBDA_FOLDER = os.environ.get("KVORUM_TEST_LAMBDA", "/opt/kvorum-lambda")
 LAMBDA_EMULATOR = LAMBDA_FOLDER + "/aws-lambda-rie"
 LAMBDA_RUNTIME = LAMBDA_FOLDER + "/node_modules/aws-lambda-ric/bin/index.mjs"
@@ -136,6 +139,7 @@ CHECKS: dict[str, Check] = {
     "go": _runs("go version"),
     "node": _runs("node --version"),
     "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
+    "node-suites": lambda: _try(f"{NODE_SUITE_MODULES}/.bin/esbuild", "--version"),
     # The emulator cannot be tried, because it starts its server even with --help.
     "lambda-emulator": lambda: (
         _try("node", "--check", LAMBDA_RUNTIME)

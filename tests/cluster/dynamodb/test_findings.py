@@ -256,7 +256,8 @@ def test_invalid_options_stop_the_run(tmp_path, options, terms):
 def test_example_of_the_manual_shows_its_finding_and_passes_after_the_fix(tmp_path):
     page = (ROOT / "docs" / "dynamodb-testing.md").read_text()
     blocks = re.findall(r"^```\w+\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-    program, test, finding, fix, comment = blocks[:5]
+    program, test, finding, fix = blocks[:4]
+    comment = next(block for block in blocks if "# kvorum: accept" in block)
     files = {"cart.py": program, "test_cart.py": test}
     assert "1 passed" in run_pytest(tmp_path, files)
     assert finding in run_pytest(tmp_path, files, "--kvorum-check")

@@ -1,0 +1,166 @@
+"""``kvorum dynamodb run`` and ``kvorum dynamodb check``, with real test runners and SDKs."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvorum.cli.node.child_processes import free_ports
+from tests.support.mentions import assert_mentions
+from tests.support.processes.cluster import KVORUM
+from tests.support.requirements import NODE_SUITE_MODULES, requires
+
+pytestmark = pytest.mark.timeout(600)
+
+SUITES = Path(__file__).with_name("dynamodb_suites")
+LOAD = ("--load", SUITES / "tables")
+MANUAL = Path(__file__).parents[2] / "docs" / "dynamodb-testing.md"
+ENVIRONMENT = {"AWS_EC2_METADATA_DISABLED": "true", "CGO_ENABLED": "0"}
+
+
+def dynamodb(*words, cwd=None):
+    command = [*KVORUM, "dynamodb", *map(str, words)]
+    environment = os.environ | ENVIRONMENT
+    return subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True)
+
+
+def check(*words, cwd):
+    """Return the report of a check that finds bugs, although all tests pass."""
+    done = dynamodb("check", "--json", *words, cwd=cwd)
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    assert (done.returncode, report["command_exit_code"]) == (1, 0), done.stderr
+    return report
+
+
+@pytest.fixture
+def project(tmp_path):
+    folder = shutil.copytree(SUITES / "node", tmp_path / "a project (ü)")
+    (folder / "node_modules").symlink_to(NODE_SUITE_MODULES)
+    return folder
+
+
+def assert_has_planted_findings(report):
+    lines = enumerate((SUITES / "node" / "src" / "orders.ts").read_text().splitlines(), 1)
+    marks = [(number, re.search(r"// (bug|unproved): (.*)", text)) for number, text in lines]
+    planted = {("src/orders.ts", number, *mark.groups()) for number, mark in marks if mark}
+    assert len(planted) == 6
+    assert planted == {
+        (one["file"], one["line"], level, one["behavior"])
+        for key, level in {"findings": "bug", "risks": "risk", "unproved": "unproved"}.items()
+        for one in report[key]
+    }
+    assert "listCarelessly" in report["findings"][0]["function"]
+
+
+@requires("node-suites")
+@pytest.mark.parametrize(
+    "runner", ["jest --maxWorkers=2", "vitest run --minWorkers=2 --maxWorkers=2"]
+)
+def test_planted_lines_are_found_and_workers_have_their_own_tables(project, runner):
+    report = check(*LOAD, "--", *f"node_modules/.bin/{runner}".split(), cwd=project)
+    assert_has_planted_findings(report)
+    assert (project / "reset-ann").exists()
+    assert (project / "reset-bob").exists()
+
+
+@requires("node-suites")
+def test_node_test_runner_gets_the_lines_of_typescript_from_source_maps(project):
+    build = "test/orders.test.ts --bundle --packages=external --format=esm --sourcemap"
+    output = ["--outfile=built/all.mjs", "--banner:js=import { test } from 'node:test';"]
+    esbuild = project / "node_modules" / ".bin" / "esbuild"
+    subprocess.run([esbuild, *build.split(), "--platform=node", *output], cwd=project, check=True)
+    assert_has_planted_findings(check(*LOAD, "--", "node", "--test", "built/all.mjs", cwd=project))
+
+
+@requires("node-suites")
+def test_node_example_of_the_manual_shows_its_finding_and_passes_after_the_fix(project):
+    section = MANUAL.read_text().partition("## With npm test")[2]
+    program, test, _, report, fix = re.findall(r"^```\w+\n(.*?)^```$", section, re.M | re.S)[:5]
+    (project / "package.json").write_text('{"scripts": {"test": "node --test orders.test.mjs"}}')
+    (project / "orders.test.mjs").write_text(test)
+    (project / "orders.mjs").write_text(program)
+    done = dynamodb("check", *LOAD, "--", "npm", "test", cwd=project)
+    assert (done.returncode, report in done.stdout) == (1, True), done.stdout
+    (project / "orders.mjs").write_text(re.sub(r"(?m)^  const page.*\n.*\n", fix, program))
+    done = dynamodb("check", *LOAD, "--", "npm", "test", cwd=project)
+    assert done.returncode == 0, done.stdout
+
+
+@requires("go")
+def test_go_findings_name_the_operation_the_table_and_the_shape():
+    report = check(*LOAD, "--", "go", "test", "-count=1", "-vet=off", cwd=SUITES / "go")
+    subjects = {
+        key: [(one["file"], re.split(" (had|left) ", one["problem"])[0]) for one in report[key]]
+        for key in ("findings", "risks", "unproved")
+    }
+    assert subjects == {
+        "findings": [
+            (None, "BatchWriteItem on orders (DeleteRequest)"),
+            (None, "Query on orders (key customer = ? AND id > ?)"),
+        ],
+        "risks": [],
+        "unproved": [(None, "Scan on orders")],
+    }
+
+
+STALE_READ = """
+import sys, boto3
+table = boto3.resource("dynamodb", endpoint_url=sys.argv[1]).Table("orders")
+key = {"customer": "ann", "id": "1"}
+table.put_item(Item=key)
+sys.exit(0 if "Item" in table.get_item(Key=key) else 9)
+"""
+
+
+def test_added_behavior_is_a_risk_and_the_exit_code_is_the_commands(tmp_path):
+    (port,) = free_ports(1)
+    options = [*LOAD, "--listen-port", port, "--with=stale-reads", "--findings=out/report.json"]
+    command = [sys.executable, "-c", STALE_READ, f"http://127.0.0.1:{port}"]
+    done = dynamodb("check", *options, "--", *command, cwd=tmp_path)
+    assert done.returncode == 9
+    assert_mentions(done.stdout, "0 bugs, 1 risk", "GetItem on orders", "kvorum dynamodb run")
+    report = json.loads((tmp_path / "out" / "report.json").read_text())
+    assert [one["behavior"] for one in report["risks"]] == ["stale-reads"]
+
+
+def test_check_without_calls_fails():
+    done = dynamodb("check", "--", "true")
+    assert done.returncode == 1
+    assert_mentions(done.stdout, "AWS_ENDPOINT_URL_DYNAMODB", "--listen-port")
+
+
+def test_run_passes_a_signal_on_and_keeps_the_node_until_the_command_has_ended():
+    program = """
+import os, signal, sys, urllib.request
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print(flush=True)
+signal.sigwait([signal.SIGTERM])
+tables = urllib.request.urlopen(os.environ["AWS_ENDPOINT_URL_DYNAMODB"] + "/kvorum/tables").read()
+sys.exit(7 if b"orders" in tables else 1)
+"""
+    command = [*KVORUM, "dynamodb", "run", *LOAD, "--", sys.executable, "-c", program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        process.send_signal(signal.SIGTERM)
+        assert (process.stdout.read(), process.wait()) == (b"", 7)
+
+
+@pytest.mark.parametrize(
+    ("words", "term"),
+    [
+        ("run -- no-such-program", "no-such-program"),
+        ("check --with stale -- true", "'stale'"),
+        ("check --accept orders -- true", "--accept"),
+        ("check", "COMMAND"),
+    ],
+)
+def test_invalid_usage_names_its_cause(words, term):
+    done = dynamodb(*words.split())
+    assert (done.returncode, term in done.stderr) == (2, True)
