@@ -37,12 +37,12 @@ class Check:
                 response["LastEvaluatedKey"] = {"id": {"N": str(count)}}
         return Response(200, {}, json.dumps(response).encode())
 
-    def call(self, operation, document, use=None, worker=""):
+    def call(self, operation, document, use=None, worker="", lines=(1,)):
         """Make a call, which comes from Node.js if it has a ``use``."""
         headers = {"x-amz-target": f"DynamoDB_20120810.{operation}"}
         if use is not None:
             self.uses[name := str(len(self.uses))] = use
-            stack = quote(json.dumps([[f"{ROOT}/shop.js", 1, "run"]]))
+            stack = quote(json.dumps([[f"{ROOT}/shop.js", line, "run"] for line in lines]))
             headers |= {"x-kvorum-call": name, "x-kvorum-stack": stack}
         request = Request("POST", "/", headers, json.dumps(document).encode())
         return self.probes.respond(request, worker, self._node).document
@@ -124,6 +124,14 @@ def test_unrelated_write_of_the_same_item_does_not_excuse_an_ignored_batch():
     (write,) = check.call("BatchWriteItem", batch(2), Use())["UnprocessedItems"]["orders"]
     check.call("PutItem", {"TableName": "orders", **write["PutRequest"]}, Use())
     assert [*check.report()] == ["findings"]
+
+
+def test_callers_of_a_function_that_sends_every_operation_are_blamed():
+    check = Check()
+    check.call("GetItem", {"TableName": "orders", "Key": {}}, Use(), lines=(1, 10))
+    check.call("BatchWriteItem", batch(2), Use(), lines=(1, 20))
+    check.call("BatchWriteItem", batch(3), Use(), lines=(1, 30))
+    assert [one.finding["line"] for one in judge_calls(check.probes.calls, check.uses)] == [20, 30]
 
 
 def test_generated_table_names_give_one_finding():

@@ -104,7 +104,7 @@ def check(
     if result.exit_code:
         judged += verdicts.judge_explanations(result.explanations, probes.lines)
     document = verdicts.document_of(judged, has_failed=result.exit_code != 0)
-    document |= {"checked_calls": probes.program_calls, "command_exit_code": result.exit_code}
+    document |= {"checked_calls": len(probes.calls), "command_exit_code": result.exit_code}
     for message in accepted.invalid_comments:
         out.note(message)
     _show(document, result.has_calls)

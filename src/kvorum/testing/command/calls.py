@@ -44,7 +44,7 @@ class Call:
     watch_id: str  # Empty unless ``preload.cjs`` watches the response.
     has_limit: bool
     has_filter: bool
-    has_succeeded: bool = False
+    has_succeeded: bool = False  # Set only for the pages and batches that are to be judged.
     needs_one_page: bool = False
     reads_collection: bool = False  # Whether a page had more items than a short page has.
     was_partial: bool = False  # Whether the response had a next page or unprocessed items.

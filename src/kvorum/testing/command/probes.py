@@ -46,9 +46,8 @@ class Probes:
         self._root = root
         self._accepted = accepted
         self._lock = Lock()
-        self.calls: list[Call] = []  # The program's pages and batches.
+        self.calls: list[Call] = []  # All calls of the program.
         self.lines: dict[str, Line] = {}  # By the caller that explanations repeat.
-        self.program_calls = 0
         # The calls that wait for each follow-up, by the worker. The latest call is last.
         self._waiting: dict[tuple[str, Hashable], list[Call]] = {}
         self._last_probed: dict[tuple[str, bytes], Call] = {}  # By the worker and the body.
@@ -65,7 +64,7 @@ class Probes:
         if call.is_exempt:
             return send(request.exempt())
         with self._lock:
-            self.program_calls += 1
+            self.calls.append(call)
             accepted = self._accepted.behaviors(call.places)
             earlier = self._last_probed.get((worker, request.body))
             # A repeated batch may be a retry of the whole batch, which must succeed in the end. It
@@ -78,7 +77,6 @@ class Probes:
         exchange = _Exchange(call, self._labeled(request, call, accepted), document, worker, send)
         if call.behavior is None or call.behavior in accepted:
             return send(exchange.request)
-        self.calls.append(call)
         if call.behavior is Behavior.SHORT_PAGES:
             return self._read_page(exchange)
         return self._run_batch(exchange, is_repeated)

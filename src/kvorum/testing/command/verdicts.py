@@ -1,6 +1,7 @@
 """Turns the observations of a check into bugs, risks and unproved findings."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
@@ -63,15 +64,19 @@ def read_uses(folder: Path, root: Path) -> dict[str, Use]:
     return uses
 
 
-def judge_calls(calls: Iterable[Call], uses: Mapping[str, Use]) -> Iterator[Verdict]:
-    """Judge the pages and batches of the program."""
+def judge_calls(calls: Sequence[Call], uses: Mapping[str, Use]) -> Iterator[Verdict]:
+    """Judge the pages and batches among all calls of the program."""
     judged = [(call, uses.get(call.watch_id, Use())) for call in calls if call.has_succeeded]
+    senders = Counter(line for line, _ in {(c.lines[0], c.operation) for c in calls if c.lines})
+    generic = {line for line, operations in senders.items() if operations > 1}
     # A loop may stop as soon as it has enough items, so one call that asks clears its line.
-    careful = {(_line_at_fault(call, use), call.subject) for call, use in judged if use.is_asked}
+    careful = {
+        (_line_at_fault(call, use, generic), call.subject) for call, use in judged if use.is_asked
+    }
     for call, use in judged:
         if use.reader is not None and is_test(use.reader):
             continue  # The program has returned the whole response.
-        line = _line_at_fault(call, use)
+        line = _line_at_fault(call, use, generic)
         is_ignored = bool(call.watch_id) and (line, call.subject) not in careful
         # If a partial response was ignored, only an unrelated call can have sent its follow-ups.
         if call.missing_follow_ups or (call.was_partial and is_ignored):
@@ -107,9 +112,15 @@ def _of_unasked(call: Call) -> tuple[Level, str]:
     return Level.UNPROVED, f"returns only one page, which ends at {end}"
 
 
-def _line_at_fault(call: Call, use: Use) -> Line | None:
-    """Blame the function that has taken the result, and not one that only passes responses on."""
-    return use.reader if use.reader in call.lines else next(iter(call.lines), None)
+def _line_at_fault(call: Call, use: Use, generic: set[Line]) -> Line | None:
+    """Blame the function that has taken the result, and not one that only passes responses on.
+
+    If nothing has taken the result, skip the ``generic`` lines, which send several operations.
+    """
+    if use.reader in call.lines:
+        return use.reader
+    specific = [line for line in call.lines if line not in generic and not is_test(line)]
+    return next(iter(specific or call.lines), None)
 
 
 def judge_explanations(
