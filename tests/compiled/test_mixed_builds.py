@@ -147,7 +147,7 @@ def administer(client, node):
     assert not client.list_aside(node)
     assert client.discard_aside(node, []) == 0
     client.clear_rollback(node)
-    client.convert_layout(node, "table")
+    client.convert_layout(node, "ring")
     client.runtime.run(ControlRequest(BulkPut(0, b"", bytes(8), 1, []), BulkTaken, "default"))
     client.spread_replicas()
     for refused in (

@@ -2,6 +2,7 @@
 
 import kvorum
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT
 from kvorum.wire import messages as wire
 from kvorum.wire.messages.activity import ActivityQuery
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
@@ -137,7 +138,7 @@ CASES = {
     "AsideQuery": _message(Need.CLUSTER, AsideQuery(1, b"", 1)),
     "AsideDiscard": _message(Need.CLUSTER, AsideDiscard(1, [])),
     "RollbackClear": _message(Need.CLUSTER, RollbackClear(1)),
-    "LayoutChange": _message(Need.CLUSTER, LayoutChange(1, "ring")),
+    "LayoutChange": _message(Need.CLUSTER, LayoutChange(1, NEW_CLUSTER_LAYOUT.value)),
     "HashesQuery": _message(Need.CLUSTER, HashesQuery(1, [0])),
     "CopyQuery": _message(Need.CLUSTER, CopyQuery(1, [0])),
     "LogQuery": _message(Need.CLUSTER, LogQuery(1, b"reader", 60)),
