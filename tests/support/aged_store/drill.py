@@ -9,7 +9,7 @@ from unittest import mock
 
 from kvorum.client.net.addresses import Address
 from tests.support.aged_store.clients import TIMEOUT_SECONDS, Clients
-from tests.support.aged_store.contents import MB, Contents
+from tests.support.aged_store.contents import LARGE_VALUE_BYTES, MB, Contents
 from tests.support.command_line import kvorum
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.ports import free_port_range
@@ -113,7 +113,12 @@ class Drill:
             lambda: self._status().counters["dropped_records"] >= dropped,
             "the records of the dropped table remain",
         )
-        self._restart(self._node.stop)  # This flushes the drop.
+        self._restart(self._node.stop)  # A start flushes the drop.
+        if self._status().engine == "lmdb":
+            self._wait_until(
+                lambda: self._status().reusable_bytes > dropped * LARGE_VALUE_BYTES // 2,
+                "the dropped table has left no free pages",
+            )
         status = self._status()
         self._disk_bytes = int(status.engine_bytes / PLANNED_SHARES[status.engine])
         options = f"remount,size={self._disk_bytes}"
