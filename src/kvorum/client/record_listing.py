@@ -51,6 +51,8 @@ PARALLEL_PAGES: Final = 6  # The maximum number of pages that are requested at o
 HELD_PAGES_MAX: Final = 2 * PARALLEL_PAGES
 # Ranges are sized to fill this much of a page, so that few of them need a second request.
 TARGET_FILL: Final = FULL_PAGE * 3 // 4
+# The size of an iterator's first page, which is about a hundred small records.
+FIRST_FILL: Final = FULL_PAGE // 32
 # An owner's page ends where the owners change. If that leaves less than this fraction of a page, a
 # gathered page takes fewer messages.
 GATHERED_FRACTION: Final = 8
@@ -172,9 +174,13 @@ class PagePlanner:
         end = self._end_of_range(point, routes)
         return end < RING_POINTS and (end - point) * fraction < self._width
 
-    def add(self, start: bytes, page: RecordPageAnswer) -> None:
-        """Keep a page that a node has served."""
+    def hold(self, start: bytes, page: RecordPageAnswer) -> None:
+        """Keep a page that is too small to show how dense the table is."""
         self._held[start] = page
+
+    def add(self, start: bytes, page: RecordPageAnswer) -> None:
+        """Keep a page that a node has served, and plan the next ranges by its size."""
+        self.hold(start, page)
         self._points = self._points // 2 + _point_of(page.end) - _point_of(start) + 1
         self._fill = self._fill // 2 + max(page.fill, 1)
         self._parallel = PARALLEL_PAGES
@@ -204,8 +210,12 @@ class RecordWalk:
         sloppy: bool | None,
         codec: Codec[Any],
         plain: bool,
+        may_stop_early: bool = False,
     ) -> None:
-        """If ``plain`` is true, records that have a sort key are skipped."""
+        """If ``plain`` is true, records that have a sort key are skipped.
+
+        If the caller ``may_stop_early``, the listing begins with a small page.
+        """
         self._table = table
         self._r = quorum("r", r)
         self._sloppy = sloppy
@@ -217,6 +227,7 @@ class RecordWalk:
         # Consecutive rounds whose gets have not reached enough owners.
         self._rounds_without_quorum = 0
         self._planner = PagePlanner()
+        self._may_stop_early = may_stop_early
         self._rows: list[RecordRow] = []  # Records that were listed but not yet returned.
         self._count = READ_FIRST_COUNT
         self._needs_keys = False  # Whether the listing continues with a page of keys.
@@ -244,7 +255,8 @@ class RecordWalk:
             return [self._listing.next_page(), *self._gets]
         for start, end, owners in self._planner.plan(self._position, routes):
             prefix = self._listing.prefix
-            query = RecordPageQuery(0, b"", prefix, start, end, not self._plain, self._r)
+            fill = FIRST_FILL if self._may_stop_early and not self._listing.start else 0
+            query = RecordPageQuery(0, b"", prefix, start, end, not self._plain, self._r, fill)
             self._pages.append(PageRequest(query, self._table, owners, routes))
         return [*self._pages, *self._gets]
 
@@ -283,7 +295,10 @@ class RecordWalk:
         for request, result in zip(self._pages, results, strict=True):
             if not isinstance(result, KvorumError) and result.end > request.query.start:
                 self._listing.check_table(request.table_id)
-                self._planner.add(request.query.start, result)
+                if request.query.wanted_fill and result.fill < FULL_PAGE:
+                    self._planner.hold(request.query.start, result)
+                else:
+                    self._planner.add(request.query.start, result)
         if results and not isinstance(results[0], Throttled):
             first = results[0]
             self._needs_keys = isinstance(first, KvorumError) or first.end == self._position

@@ -600,7 +600,7 @@ class AsyncTableCalls(AnyTable[V]):
         ``sloppy`` would return it. Records that have a sort key are skipped; use ``records`` to
         include them.
         """
-        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
+        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True, may_stop_early=True)
         outage = OutageLimit(self._runtime)
         while (rows := await self._next_rows(walk, outage)) is not None:
             for record in records_of(rows, self._values):
@@ -615,7 +615,7 @@ class AsyncTableCalls(AnyTable[V]):
         ``keys``, and each value is as up to date as a ``get`` with ``r`` and ``sloppy`` would
         return it.
         """
-        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
+        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False, may_stop_early=True)
         outage = OutageLimit(self._runtime)
         while (rows := await self._next_rows(walk, outage)) is not None:
             for record in records_of(rows, self._values):
@@ -650,7 +650,8 @@ class AsyncTableCalls(AnyTable[V]):
         - ``reverse``: yield the same records in descending order.
         - ``limit``: the maximum number of records.
 
-        Records are fetched page by page. Each one is as up to date as a get would return it, but
+        Records are fetched in pages of up to 1,000. Without a ``limit``, the first page has 16, so
+        it is cheap to stop early. Each record is as up to date as a get would return it, but
         together they are not a snapshot. ``r``, ``sloppy`` and the errors are as in ``get``. If
         fallback nodes were read, records may be missing, and the read issues an
         ``IncompleteReadWarning``.

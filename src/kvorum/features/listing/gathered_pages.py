@@ -58,7 +58,10 @@ def gathered_partitions(core: Core, query: RecordPageQuery) -> range:
     if not query.prefix:
         fill = max(fill, size * FULL_PAGE // RECORD_PAGE_BYTES.value)
     if fill:
-        numbers = numbers[: GATHERED_PAGES * FULL_PAGE * len(ring.partitions_of(core.me)) // fill]
+        wanted = GATHERED_PAGES * FULL_PAGE
+        if 0 < query.wanted_fill < wanted:
+            wanted = query.wanted_fill
+        numbers = numbers[: wanted * len(ring.partitions_of(core.me)) // fill]
     owners = {frozenset(ring.owners(number)) for number in numbers}
     return numbers if len(owners) > 1 else range(0)
 

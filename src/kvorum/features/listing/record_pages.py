@@ -287,7 +287,7 @@ class RecordPages(Task, Feature):
         self._add_rows(page, stored_records)
         page.cost += scanner.cost
         cost = scanner.cost + (len(page.rows) - rows_before) * ROW_COST
-        if scanner.done or page.fill >= FULL_PAGE:
+        if scanner.done or page.fill >= min(page.query.wanted_fill or FULL_PAGE, FULL_PAGE):
             self._request_checks(page, page.pending)
         else:
             self._scans.appendleft(page)

@@ -183,6 +183,13 @@ class RangePage:
                 self.start = key + b"\0"
 
     @property
+    def chunk_rows(self) -> int:
+        """How many records to read for the next chunk of a non-atomic table."""
+        if self.examined > len(self.rows):
+            return ROWS_MAX  # Among tombstones, small chunks would take many round trips.
+        return min(self.query.limit - len(self.rows), ROWS_MAX)
+
+    @property
     def is_full(self) -> bool:
         """Whether no further row fits on the page."""
         return len(self.rows) >= self.query.limit or RANGE_PAGE_BYTES.is_exceeded_by(self.size)
@@ -682,7 +689,7 @@ class RangeReads(Feature):
             if chunk.start < chunk.end:
                 return chunk
             page.probe_at = 0
-        return chunks.read(page.start, page.end, reverse, hinted)
+        return chunks.read(page.start, page.end, reverse, hinted, page.chunk_rows)
 
     def _connect(self, page: RangePage, replicas: ReplicaSet) -> bool:
         """Open any missing connections to the owners. Return whether the page must wait."""
