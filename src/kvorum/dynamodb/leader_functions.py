@@ -335,6 +335,14 @@ def delete_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
 @leader_function(UPDATE_ITEM)
 def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Apply an UpdateItem request."""
+    _, new, answer = _updated(value, argument, indexes)
+    return Changed(None if new is None else encode(new), answer)
+
+
+def _updated(
+    value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys]
+) -> tuple[Item | None, Item | None, bytes]:
+    """Return the item before and after an UpdateItem request, and the response."""
     request = decode(UpdateItem, argument)
     change = _WriteEvaluation(request, value, indexes)
     change.check()
@@ -343,7 +351,7 @@ def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
     if update is None or not update.changes:
         new = old or request.key
     elif old is None and all(action.clause in REMOVING_CLAUSES for action in update.changes):
-        return Changed(None, change.response(None, None))
+        return None, None, change.response(None, None)
     else:
         new = update.apply(old or request.key, len(value or b"") + len(argument))
     attributes: Item | None = None
@@ -356,7 +364,7 @@ def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
             attributes = update.old_parts(old)
         case "UPDATED_NEW" if update is not None:
             attributes = update.new_parts(new)
-    return Changed(encode(new), change.response(new, attributes))
+    return old, new, change.response(new, attributes)
 
 
 @leader_function(TOUCH_ITEM)
@@ -392,8 +400,14 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     """
     write = _decode_indexed(argument)
     old, tokens = json_of(value or b""), tokens_of(value or b"")
-    new, answer, _ = _ITEM_FUNCTIONS[write.function](old or None, write.argument, write.indexes)
-    item = decode_json(new) if new else None
+    if write.function == UPDATE_ITEM:
+        # Decoding both items again would cost more than the update itself.
+        old_item, item, answer = _updated(old or None, write.argument, write.indexes)
+        new = None if item is None else encode(item)
+    else:
+        new, answer, _ = _ITEM_FUNCTIONS[write.function](old or None, write.argument, write.indexes)
+        item = decode_json(new) if new else None
+        old_item = item if new == old else decode_json(old) if tokens else None
     if item is not None and write.function != TOUCH_ITEM:
         for index in write.indexes:
             if write.function == UPDATE_ITEM and index.schema.has_other_types(item):
@@ -401,10 +415,11 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
                 # request were already validated.
                 raise invalid(UNSUPPORTED_KEY)
             check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
-            if index.vector is not None:
+            # Only an item with a valid vector has a token for the index.
+            is_checked = index.number in tokens and index.has_same_vector(old_item, item)
+            if index.vector is not None and not is_checked:
                 check_vector(index.name, index.vector, item)
         check_total_size(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
-    old_item = item if new == old else decode_json(old) if tokens else None
     try:
         new_tokens, released = reconcile_claims(write, old_item, tokens, item)
     except EntriesMissing as missing:

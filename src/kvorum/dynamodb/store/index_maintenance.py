@@ -208,9 +208,13 @@ def reconcile_claims(
     released = [(*entry_key, write.token) for entry_key in write.claimed]
     for index in write.indexes:
         number = index.number
+        is_claimed = number in tokens and token_covers(tokens[number], expiry)
+        if is_claimed and index.has_same_vector(old, new):
+            new_tokens[number] = tokens[number]
+            continue
         after = entry_key_in(index, new, write.digest)
         before = entry_key_in(index, old, write.digest) if number in tokens else None
-        if after is not None and after == before and token_covers(tokens[number], expiry):
+        if after is not None and after == before and is_claimed:
             new_tokens[number] = tokens[number]
             continue
         if before is not None:

@@ -36,6 +36,18 @@ class IndexKeys(msgspec.Struct, array_like=True):
     # Set for a vector index, whose ``schema`` has only the HASH attribute, if there is one.
     vector: VectorKeys | None = None
 
+    def has_same_vector(self, old: Item | None, new: Item | None) -> bool:
+        """Return whether this is a vector index in which two items have the same entry, if any.
+
+        An update shares the values that it has not changed with the old item, so this does not even
+        read the components of their vector.
+        """
+        if self.vector is None or old is None or new is None:
+            return False
+        filters = [name for name, _ in self.vector.filters]
+        names = (*self.schema.names, *filters, self.vector.attribute)
+        return all(old.get(name) == new.get(name) for name in names)
+
     def project(self, item: Item | None) -> Item | None:
         """Return the item's projected attributes, or None if it is not in this index."""
         if item is None or not all(name in item for name in self.schema.names):

@@ -172,6 +172,8 @@ class PendingWrite:
         entries: list[EntryKey] = []
         contents: dict[str, str] = {}
         for index in indexes:
+            if index.keys.has_same_vector(old, new):
+                continue
             key = entry_key_in(index.keys, new, self._digest)
             if key is not None and key != entry_key_in(index.keys, old, self._digest):
                 entries.append((index.number, key[0], key[1]))
