@@ -353,6 +353,7 @@ class TableRegistry:
         # The ids of the live tables whose name refers to another table.
         self.hidden_ids: dict[bytes, None] = {}
         self._version = 0  # The cached ``version``, or 0 if it must be recomputed.
+        self._sorted: list[TableSettings] | None = None  # The cached result of ``tables``.
         for settings in known:
             self.merge(settings)
 
@@ -368,6 +369,7 @@ class TableRegistry:
             return False
         self._by_id[settings.id] = settings
         self._version = 0
+        self._sorted = None
         if current is not None and not current.dropped:
             self._forget_name(current)
         if settings.dropped:
@@ -420,8 +422,10 @@ class TableRegistry:
 
     def tables(self) -> list[TableSettings]:
         """Return the live tables except the internal ones, sorted by name and id for display."""
-        visible = [table for table in self._live.values() if table.id not in self._internal]
-        return sorted(visible, key=lambda table: (table.name, table.id))
+        if self._sorted is None:
+            visible = [table for table in self._live.values() if table.id not in self._internal]
+            self._sorted = sorted(visible, key=lambda table: (table.name, table.id))
+        return self._sorted.copy()
 
     @property
     def table_count(self) -> int:

@@ -2,6 +2,7 @@
 
 from itertools import permutations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ from kvorum.model.users import (
     AclRegister,
     UserRegistry,
     register_error,
+    removal_of,
     rights_text,
 )
 
@@ -126,3 +128,54 @@ def test_access_level_cache_is_bounded_and_stays_correct() -> None:
     for number in range(USERS_MAX + 9):
         assert registry.level("u", f"t{number}") == AccessLevel.READ
     assert len(registry._levels) <= USERS_MAX + 1
+
+
+@pytest.mark.parametrize(
+    ("table", "level"),
+    [
+        ("orders", AccessLevel.ADMIN),
+        ("orders-2", AccessLevel.WRITE),
+        ("order", AccessLevel.WRITE),
+        ("order*", AccessLevel.WRITE),
+        ("orde", AccessLevel.READ),
+        ("o", AccessLevel.READ),
+        ("old", AccessLevel.READ),
+        ("carts", AccessLevel.NONE),
+        ("payroll", AccessLevel.NONE),
+        ("*", AccessLevel.NONE),
+        ("", AccessLevel.NONE),
+    ],
+)
+def test_level_is_the_highest_of_the_users_current_rights_that_cover_the_table(table, level):
+    registry = UserRegistry()
+    for register in [
+        AclRegister("shop", "orders", 11, level=AccessLevel.ADMIN),
+        AclRegister("shop", "", 11, 11, 11),
+        AclRegister("shop", "order*", 11, level=AccessLevel.WRITE),
+        AclRegister("shop", "o*", 11, level=AccessLevel.READ),
+        AclRegister("shop", "ol*", 11, level=AccessLevel.NONE),
+        AclRegister("shop", "c*", 1, level=AccessLevel.ADMIN),  # From before a removal.
+        AclRegister("other", "", 1, 1, 1),
+        AclRegister("other", "*", 1, level=AccessLevel.ADMIN),
+    ]:
+        registry.merge(register)
+    assert registry.level("shop", table) == level
+
+
+def test_registers_are_sorted_and_users_are_counted_in_any_order_of_merges():
+    shop = AclRegister("shop", "", 1, 1, 1)
+    registers = [
+        AclRegister("shop-2", "", 1, 1, 1),
+        AclRegister("shop", "b", 1, level=AccessLevel.READ),
+        AclRegister("shop", "a", 1, level=AccessLevel.READ),
+        shop,
+        removal_of(shop),
+    ]
+    for order in permutations(registers):
+        registry = UserRegistry()
+        for register in order:
+            registry.merge(register)
+            assert registry.user_count == len(registry.users())
+        assert registry.users() == ["shop-2"]
+        subjects = [(register.user, register.tables) for register in registry.all()]
+        assert subjects == [("shop", ""), ("shop", "a"), ("shop", "b"), ("shop-2", "")]

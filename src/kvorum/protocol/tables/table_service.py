@@ -413,7 +413,7 @@ class Tables:
         problem = _name_error(create.name) or own_table_error(settings)
         if problem := problem or self._resolution_error(settings.resolution):
             raise problem
-        if len(self._registry.tables()) >= TABLES_MAX:
+        if self._registry.table_count >= TABLES_MAX:
             text = f"the cluster has reached its limit of {TABLES_MAX} tables"
             raise Overloaded(text)
         if absent := self._unreachable_primary():

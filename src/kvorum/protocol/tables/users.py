@@ -128,7 +128,7 @@ class Accounts:
             if user is not None:
                 rights = rights_text(registry.rights(change.name))
                 raise BadRequest(f"user {change.name!r} already exists (allowed: {rights})")
-            if len(registry.users()) >= USERS_MAX:
+            if registry.user_count >= USERS_MAX:
                 raise BadRequest(f"the cluster has reached its limit of {USERS_MAX} users")
             serial = 1 if known is None else known.base
             user = AclRegister(change.name, "", serial, serial, serial)
