@@ -8,7 +8,8 @@ method that sends its responses.
 **Each request is counted once**, by the node that received it from the client. Only that node knows
 the final outcome, because a forwarded request can be refused by one owner and served by the next,
 or be served by two. Requests for tables that do not exist are not counted, so that clients cannot
-create an unlimited number of metrics.
+create an unlimited number of metrics. Neither is a put that is refused as ``OUT_OF_ORDER``, because
+the client always resends it, and its caller sees only the outcome of that attempt.
 """
 
 from typing import Final
@@ -19,6 +20,7 @@ from kvorum.errors import (
     CONFLICT,
     INTERNAL_ERROR,
     NOT_ALLOWED,
+    OUT_OF_ORDER,
     THROTTLED,
     without_assurance,
 )
@@ -135,7 +137,7 @@ def _add_refusal(counts: OperationCounts, code: int) -> None:
         counts.conflicts += 1
     elif code in (NOT_ALLOWED, THROTTLED):
         counts.denied += 1
-    else:
+    elif code != OUT_OF_ORDER:
         counts.refused += 1
 
 

@@ -9,7 +9,7 @@ process had ended.
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from kvorum.errors import CONFLICT, NOT_ALLOWED, THROTTLED, UNKNOWN_TABLE
+from kvorum.errors import CONFLICT, NOT_ALLOWED, OUT_OF_ORDER, THROTTLED, UNKNOWN_TABLE
 from kvorum.protocol.outcomes import probes_log
 from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
@@ -34,10 +34,11 @@ Series = tuple[bytes, str]  # A metric series is identified by a table id and an
 
 # Maps error codes to the ``outcome`` label of the metric. Any other code counts as "refused". A
 # request for an unknown table has no fixed outcome, because it is counted only if the node that
-# received it knows the table.
+# received it knows the table. A put that is out of order is counted when the client resends it.
 OUTCOME_OF_CODE: Final = {
     CONFLICT: "conflict",
     NOT_ALLOWED: "denied",
+    OUT_OF_ORDER: "",
     THROTTLED: "denied",
     UNKNOWN_TABLE: "",
 }
