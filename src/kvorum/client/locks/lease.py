@@ -110,6 +110,7 @@ class Lease:
         self._deadline = CallDeadline(runtime, None)  # Of the current acquisition or release.
         self._mark: int | None = control_requests.NO_MARK
         self._is_first = False  # Whether no other waiter was ahead in the node's line.
+        self._was_contended = False  # Whether the lease was found to be held by somebody else.
 
     @property
     def remaining_us(self) -> int:
@@ -208,6 +209,8 @@ class Lease:
             self.table, self.key, runtime.now()
         ):
             found = self._wait_in_line(wait_us, follows_release=True)
+        elif runtime.observed_leases.guess_free(self.table, self.key, runtime.now()):
+            found = ABSENT  # If the guess is wrong, the put's conflict returns the record.
         else:
             found = self._read_or_create_table()
         backoff = Backoff(QUEUE_PAUSE_US, LEASE_PAUSE_MAX_US, runtime.random_below)
@@ -223,6 +226,7 @@ class Lease:
                     deadline.note_response()
                     found = conflict.found
                 continue
+            self._was_contended = True
             is_waiting = deadline.wait_left_us() > 0
             may_join = self._is_first and runtime.now() >= join_at
             try:
@@ -472,7 +476,7 @@ class Lease:
                     self.loss = "it has expired, or another process has taken or deleted it"
             if self._has_queue:
                 self._runtime.observed_leases.note_release(
-                    self.table, self.key, self._runtime.now()
+                    self.table, self.key, self._runtime.now(), self._was_contended
                 )
         except TABLE_DROPPED:
             self.loss = self.loss or "its table was dropped"

@@ -9,6 +9,7 @@ signal handler could interrupt its holder. They rely on single list operations b
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from itertools import takewhile
 from typing import Self
@@ -35,8 +36,13 @@ class Turn(Signal):
 
     def __init__(self, turns: Turns, owner: object) -> None:
         super().__init__()
-        self.owner = owner
+        # A failed task refers to its variables through its exception. A strong reference would thus
+        # keep a forgotten lock from being collected, and nothing would warn that it is still held.
+        self._owner = None if owner is None else weakref.ref(owner)
         self._turns: Turns | None = turns
+
+    def belongs_to(self, owner: object) -> bool:
+        return self._owner is not None and self._owner() is owner
 
     @property
     def is_first(self) -> bool:
@@ -48,7 +54,6 @@ class Turn(Signal):
         turns, self._turns = self._turns, None
         if turns is not None:
             turns.remove(self)
-            self.owner = None
 
     def __enter__(self) -> Self:
         return self
@@ -71,7 +76,7 @@ class Turns:
 
     def has(self, owner: object) -> bool:
         """Return whether a thread or task is in the queue, so that it would wait for itself."""
-        return any(turn.owner is owner for turn in self.queue[:])
+        return any(turn.belongs_to(owner) for turn in self.queue[:])
 
     def join(self, owner: object = None) -> Turn:
         turn = Turn(self, owner)

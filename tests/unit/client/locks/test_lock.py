@@ -479,3 +479,65 @@ def test_released_lock_causes_no_warning(client, caplog):
     del lock
     gc.collect()
     assert not caplog.messages
+
+
+def test_forgotten_lock_of_a_failed_task_is_logged(cluster, caplog):
+    async def fail(client):
+        lock = client.lock("report")
+        await lock.acquire()
+        raise ValueError
+
+    async def work():
+        async with kvorum.aconnect() as client:
+            await asyncio.gather(fail(client), return_exceptions=True)
+            await asyncio.sleep(0)
+            gc.collect()
+
+    asyncio.run(work())
+    (collected,) = caplog.messages
+    assert_mentions(collected, "'report'", "garbage collected")
+
+
+def reads_of_locks(cluster):
+    return cluster.steps.count(f"get {LOCKS}/")
+
+
+@pytest.mark.parametrize(("pause_seconds", "reads"), [(0, 0), (0.5, 0), (1.5, 1)])
+def test_lock_is_acquired_without_a_read_soon_after_its_release(
+    cluster, client, pause_seconds, reads
+):
+    with client.lock("job") as first:
+        cluster.sleep(0.1)
+    cluster.sleep(pause_seconds)
+    before = reads_of_locks(cluster)
+    with client.lock("job") as second:
+        assert second.token > first.token
+    assert reads_of_locks(cluster) - before == reads
+
+
+def test_lock_that_is_wrongly_assumed_to_be_free_stays_with_its_holder(cluster, client):
+    with client.lock("job"):
+        pass
+    with cluster.client("b").lock("job") as other:
+        cluster.sleep(0.1)
+        before = reads_of_locks(cluster)
+        for reads in (0, 1):
+            assert not client.lock("job").acquire(blocking=False)
+            assert reads_of_locks(cluster) - before == reads
+        other.check()
+    with client.lock("job", timeout_seconds=0) as lock:
+        assert lock.token > other.token
+
+
+@pytest.mark.parametrize("pause_seconds", [0, 0.1])
+def test_lock_refuses_a_table_that_was_replaced_just_after_a_release(
+    cluster, client, pause_seconds
+):
+    with client.lock("job", table="locks"):
+        pass
+    client.drop_table("locks")
+    client.create_table("locks", resolution="lww")
+    cluster.sleep(pause_seconds)
+    with pytest.raises(kvorum.BadRequest):
+        client.lock("job", table="locks").acquire()
+    assert not client.table("locks").get("job")
