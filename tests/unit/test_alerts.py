@@ -1,18 +1,16 @@
 """Which alerts the supplied rules raise for three machines, evaluated by ``promtool test``."""
 
-import json
-import subprocess
 from collections.abc import Callable, Iterator
 from itertools import product
 from pathlib import Path
 
 import pytest
 
+from tests.support.alerts import run_promtool
 from tests.support.requirements import requires
 
 pytestmark = requires("promtool")
 
-RULES = Path(__file__).parents[2] / "deploy" / "prometheus" / "kvorum.rules.yml"
 ZONES = {"m1": "north", "m2": "south", "m3": "west"}
 NODES = [f"{machine}-{core}" for machine, core in product(ZONES, (1, 2, 3, 4))]
 M3 = NODES[8:]
@@ -71,15 +69,6 @@ def assert_firing(
     }
     inputs = [one for one in series(down or [], apart, host, faulty or {}) if only in one["series"]]
     run_promtool(folder, {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]})
-
-
-def run_promtool(folder: Path, test: dict[str, object]) -> None:
-    file = folder / "test.yml"
-    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
-    done = subprocess.run(
-        ["promtool", "test", "rules", str(file)], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(

@@ -127,3 +127,21 @@ def test_election_recipe_keeps_one_leader_through_repeated_outages(cluster):
         cluster.pause("abc", at_once=True)
         assert leaders_after(2) == 0
         cluster.start("abc")
+
+
+def test_election_recipe_ends_cleanly_after_the_lock_was_lost(cluster):
+    recipe = MANUAL.read_text().partition("### Leader election")[2].partition("```python")[2]
+    rounds = []
+
+    def lead(text):
+        rounds.append(text)
+        if len(rounds) == 2:
+            cluster.pause("abc", at_once=True)
+            cluster.sleep(10)
+            cluster.start("abc")
+
+    names = {"print": lead}
+    exec(recipe.partition("```")[0], names)
+    assert len(rounds) == 2
+    with pytest.raises(kvorum.LockLost):
+        names["lock"].check()

@@ -1,0 +1,1 @@
+"""The programs of ``docs/data.md``, beside their usual forms on Redis."""
