@@ -175,7 +175,7 @@ class PagePlanner:
         return end < RING_POINTS and (end - point) * fraction < self._width
 
     def hold(self, start: bytes, page: RecordPageAnswer) -> None:
-        """Keep a page that is too small to show how dense the table is."""
+        """Keep a small first page. The next page is planned as if it were the first."""
         self._held[start] = page
 
     def add(self, start: bytes, page: RecordPageAnswer) -> None:
@@ -295,7 +295,7 @@ class RecordWalk:
         for request, result in zip(self._pages, results, strict=True):
             if not isinstance(result, KvorumError) and result.end > request.query.start:
                 self._listing.check_table(request.table_id)
-                if request.query.wanted_fill and result.fill < FULL_PAGE:
+                if 0 < request.query.wanted_fill <= result.fill < FULL_PAGE:
                     self._planner.hold(request.query.start, result)
                 else:
                     self._planner.add(request.query.start, result)

@@ -57,13 +57,15 @@ def gathered_partitions(core: Core, query: RecordPageQuery) -> range:
     fill = records * RECORD_READ * FULL_PAGE // SCAN_COST_MAX
     if not query.prefix:
         fill = max(fill, size * FULL_PAGE // RECORD_PAGE_BYTES.value)
+    owned = len(ring.partitions_of(core.me))
     if fill:
-        wanted = GATHERED_PAGES * FULL_PAGE
-        if 0 < query.wanted_fill < wanted:
-            wanted = query.wanted_fill
-        numbers = numbers[: wanted * len(ring.partitions_of(core.me)) // fill]
-    owners = {frozenset(ring.owners(number)) for number in numbers}
-    return numbers if len(owners) > 1 else range(0)
+        numbers = numbers[: GATHERED_PAGES * FULL_PAGE * owned // fill]
+    if len({frozenset(ring.owners(number)) for number in numbers}) < 2:
+        return range(0)
+    # Even a single partition is gathered, because this node may not be one of its owners.
+    if fill and query.wanted_fill > 0:
+        return numbers[: max(1, query.wanted_fill * owned // fill)]
+    return numbers
 
 
 class _Part(NamedTuple):
