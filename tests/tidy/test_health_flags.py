@@ -21,8 +21,8 @@ READERS = {
     "confirmation.witnesses": (),
     "rollbacks.awaited_by_copy": ("protocol/inspection/status.py", "testing/cluster.py"),
     "is_in_place": ("server/",),  # It opens the files accordingly.
-    # For speed, the replica enforces this polled condition directly.
-    "sits_out": ("protocol/requests/replica_handler.py",),
+    # For speed, the replica enforces the polled condition `DISK_EXHAUSTED` directly.
+    "others_have_majority": ("protocol/requests/replica_handler.py",),
     "is_copy": (),
     # The fields of a status. ``admin/abilities.py`` reads them for older nodes.
     "non_voting": ("admin/abilities.py",),

@@ -110,7 +110,7 @@ class Api:
         region = tuple(member.id for member in node.ring.view.members)
         machines = len(set(failure_domains(node.ring.view.members).values()))
         # If most machines are full, they must stay in the load balancer for reads and deletes.
-        is_needed = node.space.lacks_machines(region, region, machines // 2 + 1)
+        is_needed = node.space.lacks_quorum(region, machines // 2 + 1, region)
         if node.conditions.find(WRITE, excused=Condition.DISK_FULL if is_needed else None):
             return f"the node refuses writes: {node.conditions.reason()}"
         status = summary_of(node)

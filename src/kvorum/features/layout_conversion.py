@@ -24,6 +24,7 @@ from kvorum.errors import BadRequest, Overloaded
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.health.conditions import Condition
@@ -61,19 +62,18 @@ class _Steps(Task):
         return self.has_rows_to_move or is_guarded != (identity.layout is Layout.TABLE)
 
     @property
+    def _kind(self) -> Write:
+        is_copying = self._core.space.meter.compaction_reserve and self.has_rows_to_move
+        return Write.COPYING_CONVERSION if is_copying else Write.CONVERSION
+
+    @property
     def obstacle(self) -> str:
         """Why no records may move now, or empty if they may."""
         core = self._core
         if core.refills.has_damaged_files:
             return "its files are damaged"
-        if core.space.is_full:
-            return "its disk is full; delete data or enlarge the disk"
-        if core.space.is_low and core.space.meter.compaction_reserve and self.has_rows_to_move:
-            # Moved rows keep their space until a compaction, which the shortage starts.
-            return (
-                "its disk is nearly full; unless a compaction frees enough space, delete data or "
-                "enlarge the disk"
-            )
+        if core.space.refuses(self._kind):
+            return "it is waiting for disk space; if that lasts, delete data or enlarge the disk"
         has_fault = core.conditions.has(Condition.STORAGE_FAULT)
         return "its storage accepts no writes" if has_fault else ""
 
@@ -81,8 +81,10 @@ class _Steps(Task):
     def work_for(self, allowance: int) -> int:
         store = self._core.store
         buffer = store.buffer
-        self._core.space.refresh()
         if buffer.conversion_step is not None or not self.is_converting or self.obstacle:
+            return 0
+        # The size of a step is only known afterwards. The next probe interval repeats a refusal.
+        if not self._core.space.admit(self._kind, 0):
             return 0
         if buffer.has_table_drops:
             # Dropped records that moved before the flush would escape the drop.
@@ -105,7 +107,7 @@ class _Steps(Task):
         step, core.store.buffer.conversion_step = core.store.buffer.conversion_step, None
         assert step is not None
         core.background.charge(step.cpu_us or step.moved * RECORD_MOVED)
-        core.space.meter.converted_bytes += STEP_BYTES if step.moved else 0
+        core.space.on_converted(STEP_BYTES if step.moved else 0)
         if step.error:
             self.error = step.error  # The next probe interval repeats the step.
         else:

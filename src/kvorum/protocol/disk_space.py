@@ -1,14 +1,16 @@
 """Decides which writes a node accepts as its disk fills. ``storage/space.py`` measures the level.
 
-Writes stop in the order of their importance: first incoming partitions, then the new data of
-clients and hints, and last the records that another replica has already accepted. Everything that
-frees space or changes the cluster continues, because ``Store.writable`` stays true.
+Every writer that adds data calls ``DiskSpace.admit``, which applies the table ``REFUSED_FROM``.
+Deletes, drops, expiry, Raft votes and changes of the cluster continue at every level, because the
+reserve is kept for them. The log that is retained for backups gives way to all writes
+(``wal_retention.py``). ``tests/tidy/test_disk_admission.py`` fails for a writer that does not ask.
 
 A full node tells its peers, so that they refuse a write which cannot reach its quorum before they
 store it. Such a write would otherwise have an unknown outcome, and would block a Raft log.
 """
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Final
 
 from kvorum.config import NodeConfig
@@ -16,12 +18,41 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.disk_sharing import DiskSharing
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.peer_features import PeerFeatures
-from kvorum.storage.space import SpaceLevel, SpaceMeter
+from kvorum.storage.space import FLUSH_SPACE_FACTOR, STEP_DIVISOR, SpaceLevel, SpaceMeter
 from kvorum.storage.store import Store
 from kvorum.wire.messages.disk_space import SpaceNotice
 
 NOTICE_INTERVALS: Final = 4  # For how many probe intervals a notice is valid.
 REMEDIES: Final = "delete keys, let them expire, drop a table, add nodes or enlarge the disks"
+
+
+class Write(Enum):
+    """The kinds of write that need disk space."""
+
+    MOVE = auto()  # The records and the stored changes of a partition that moves to this node.
+    COPYING_CONVERSION = auto()  # A conversion whose old rows keep their space until a compaction.
+    CONVERSION = auto()  # A conversion of the layout that reuses the space of the moved rows.
+    CLIENT = auto()  # A value that this node stores as the coordinator of a put.
+    HINT = auto()
+    RUN = auto()  # The records of a restore or a repair in bulk. They may still fit one by one.
+    RECEIPT = auto()  # A value in an internal table, without which a consumer cannot read.
+    REPLICA = auto()  # A record that another node has accepted, from a put, a hint or a repair.
+    RAFT = auto()  # The entries of a Raft log.
+
+
+# The first level at which each kind is refused. At any level, a write is also refused if there is
+# no space to flush it.
+REFUSED_FROM: Final = {
+    Write.MOVE: SpaceLevel.LOW,
+    Write.COPYING_CONVERSION: SpaceLevel.LOW,
+    Write.CONVERSION: SpaceLevel.FULL,
+    Write.CLIENT: SpaceLevel.FULL,
+    Write.HINT: SpaceLevel.FULL,
+    Write.RUN: SpaceLevel.FULL,
+    Write.RECEIPT: SpaceLevel.CRITICAL,
+    Write.REPLICA: SpaceLevel.CRITICAL,
+    Write.RAFT: SpaceLevel.CRITICAL,
+}
 
 
 class DiskSpace:
@@ -37,6 +68,7 @@ class DiskSpace:
         peer_features: PeerFeatures,
     ) -> None:
         self._env = env
+        self._store = store
         self._ring = ring
         self._me = me
         self._notice_us = NOTICE_INTERVALS * config.probe_interval_ms * 1000
@@ -46,6 +78,8 @@ class DiskSpace:
         # The level of each member whose disk is full. This node can be one of these members.
         self.full_members: dict[int, int] = {}
         self._valid_until: dict[int, int] = {}
+        # The bytes that may be admitted without a look at the meter, while space is ample.
+        self._credit = 0
 
     def start(self, data_bytes: Callable[[], int | None]) -> None:
         """Begin to measure. ``data_bytes`` returns the size of all records, if it is known."""
@@ -54,15 +88,15 @@ class DiskSpace:
 
     # Measuring.
 
-    def refresh(self) -> None:
-        """Call this before accepting writes. It is cheap unless much has been written."""
-        if self.meter.is_outdated:
-            self._measure()
+    def on_converted(self, size: int) -> None:
+        """Count the bytes that a conversion has written to the engine, past the write buffer."""
+        self.meter.converted_bytes += size
+        self._credit -= size
 
     def on_probe_interval(self) -> None:
         self._measure()
         self.sharing.on_probe_interval()
-        if self.is_full:
+        if self._me in self.full_members:
             self._notify_peers()
         for member in [peer for peer, end in self._valid_until.items() if end <= self._env.now]:
             del self._valid_until[member]
@@ -75,6 +109,9 @@ class DiskSpace:
     def _measure(self) -> None:
         meter, before = self.meter, self.meter.level
         meter.measure(self._data_bytes())
+        is_ample = meter.level is SpaceLevel.AMPLE and not meter.has_shrunk_buffer
+        step = meter.reserve // STEP_DIVISOR or meter.record_bytes_max
+        self._credit = min(step, meter.record_bytes_max) if is_ample else 0
         if meter.level != before:
             self._set_level(self._me, meter.level)
             self._env.report("disk_space", state=meter.level.name.lower(), room_bytes=meter.room)
@@ -92,31 +129,40 @@ class DiskSpace:
         for link in self._env.permanent_links:
             self._env.send(link.peer, notice)
 
-    # Decisions.
+    # Admission.
 
-    @property
-    def is_low(self) -> bool:
-        return self.meter.level is not SpaceLevel.AMPLE
+    def admit(self, kind: Write, size: int) -> bool:
+        """Return whether a write of ``size`` bytes may be stored. Call it just before the write.
 
-    @property
-    def is_full(self) -> bool:
-        return self._me in self.full_members
-
-    @property
-    def is_critical(self) -> bool:
-        return self.meter.level is SpaceLevel.CRITICAL
-
-    def refuses_replica(self, record_bytes: int) -> bool:
-        """Return whether there is no room for new data that another replica has accepted."""
+        Its bytes then count against the room, so that the next write cannot get the same space.
+        """
+        self._credit -= size
+        if self._credit > 0:
+            return True
         meter = self.meter
-        return meter.level is SpaceLevel.CRITICAL or record_bytes > meter.record_bytes_max
+        if meter.is_outdated:
+            self._measure()
+        size_max = meter.record_bytes_max
+        if kind is Write.RAFT:
+            # A refused entry can block its log, so it may take the space for compactions too.
+            size_max += meter.usage.claimed // FLUSH_SPACE_FACTOR
+        return size <= size_max and not self.refuses(kind) and self._store.writable
+
+    def refuses(self, kind: Write) -> bool:
+        """Return whether the last measurement rules out a kind of write, whatever its size."""
+        return self.meter.level >= REFUSED_FROM[kind]
 
     def pauses(self, partition: int) -> bool:
         """Return whether the transfer of a partition to this node must wait for space.
 
         The node still receives the partition's new writes, because their quorums may depend on it.
         """
-        return self.is_low and self._is_incoming(partition)
+        ring = self._ring
+        return (
+            self.refuses(Write.MOVE)
+            and self._me in ring.next_owners(partition)
+            and self._me not in ring.owners(partition)
+        )
 
     def fetches_itself(self, partition: int) -> bool:
         """Return whether only this node's own Merkle diffs may bring in a partition's records.
@@ -124,46 +170,35 @@ class DiskSpace:
         In a peer's diff, this node would ask for records without knowing their size. This includes
         a partition that the node drains, because it may be incoming again when the records arrive.
         """
-        lacks_room = self.is_low or self.meter.has_shrunk_buffer
+        lacks_room = self.refuses(Write.MOVE) or self.meter.has_shrunk_buffer
         return lacks_room and self._me not in self._ring.owners(partition)
 
-    def _is_incoming(self, partition: int) -> bool:
-        ring = self._ring
-        return self._me in ring.next_owners(partition) and self._me not in ring.owners(partition)
+    # The space of other members.
 
-    def sits_out(self, partition: int) -> bool:
-        """Return whether this node must leave a partition's Raft log to the other owners.
+    def others_have_majority(self, partition: int) -> bool:
+        """Return whether a partition's Raft log can do without this node's disk.
 
-        If they have no majority without it, it takes part, so that reads and deletes continue.
+        If it cannot, the node stores entries at any level, so that reads and deletes continue.
         """
-        if not self.is_critical:
-            return False
         owners = self._ring.owners(partition)
-        return 2 * self._count_below(SpaceLevel.CRITICAL, owners) > len(owners)
+        others = [one for one in self._accepting(Write.RAFT, owners) if one != self._me]
+        return 2 * len(others) > len(owners)
 
-    def lacks_quorum(self, members: tuple[int, ...], quorum: int) -> bool:
-        """Return whether full disks leave fewer than ``quorum`` of these members for new data."""
-        return (
-            any(member in self.full_members for member in members)
-            and self._count_below(SpaceLevel.FULL, members) < quorum
-        )
+    def lacks_quorum(self, members: tuple[int, ...], w: int, owners: tuple[int, ...] = ()) -> bool:
+        """Return whether full disks leave fewer than ``w`` of these members for new data.
 
-    def lacks_machines(self, members: tuple[int, ...], owners: tuple[int, ...], w: int) -> bool:
-        """Return whether full disks leave too few machines for a put, each of which counts once."""
+        Those members must also run on ``w`` machines, as far as the ``owners`` span that many.
+        """
         if not any(member in self.full_members for member in members):
             return False
-        machines = self._ring.machines
-        with_room = machines.count(self._below(SpaceLevel.FULL, members))
-        return with_room < min(w, machines.spanned_by(owners))
+        machines, with_room = self._ring.machines, self._accepting(Write.CLIENT, members)
+        return len(with_room) < w or machines.count(with_room) < min(w, machines.spanned_by(owners))
 
-    def _count_below(self, level: int, members: tuple[int, ...]) -> int:
-        return len(self._below(level, members))
-
-    def _below(self, level: int, members: tuple[int, ...]) -> list[int]:
+    def _accepting(self, kind: Write, members: tuple[int, ...]) -> list[int]:
         return [
             member
             for member in members
-            if self.full_members.get(member, 0) < level
+            if self.full_members.get(member, 0) < REFUSED_FROM[kind]
             and (member == self._me or self._env.reaches(member))
         ]
 
@@ -171,4 +206,10 @@ class DiskSpace:
         """Return the error for a write that these members, or else this node, have no room for."""
         full = [member for member in members if member in self.full_members] or [self._me]
         names = ", ".join([node.name for node in self._ring.topology.members if node.id in full])
-        return f"disk full on {names}. No space left for new data until you {REMEDIES}"
+        if full[0] in self.full_members:
+            return f"disk full on {names}. No space left for new data until you {REMEDIES}"
+        buffer = self._store.buffer
+        is_flushing = buffer.wants_freeze or buffer.frozen is not None
+        advice = "a flush has finished; try again" if is_flushing else f"you {REMEDIES}"
+        text = f"disk full on {names}. No space left for a record of this size until {advice}"
+        return str(buffer.refusal or text)

@@ -211,9 +211,11 @@ class SpaceMeter:
         # A large record needs whole pages, so the gaps in the engine's pages do not count.
         contiguous = outside + engine.reusable_bytes - self.compaction_reserve
         unflushed = needed - self.compaction_reserve
-        self.record_bytes_max = contiguous // FLUSH_SPACE_FACTOR - unflushed
+        # The log cannot use the space inside the engine.
+        for_log = outside - outside // STEP_DIVISOR
+        self.record_bytes_max = min(contiguous // FLUSH_SPACE_FACTOR, for_log) - unflushed
         if outside < reserve // 8:
-            return SpaceLevel.CRITICAL  # The log cannot use the space inside the engine.
+            return SpaceLevel.CRITICAL
         for level, threshold in (
             (SpaceLevel.CRITICAL, reserve // 2),
             (SpaceLevel.FULL, reserve),

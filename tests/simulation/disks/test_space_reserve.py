@@ -1,5 +1,6 @@
 """Small disks that fill up through their data keep a reserve, and no repair fills them."""
 
+import time
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -8,6 +9,7 @@ import pytest
 
 from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.restart_check import temporary_obstacles
+from kvorum.cli.cluster import convert_layout
 from kvorum.config import NodeConfig
 from kvorum.errors import Overloaded
 from kvorum.protocol.disk_space import DiskSpace
@@ -16,6 +18,8 @@ from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_space import DISK_BYTES, RESERVE_BYTES, draw_space
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
+from kvorum.simulator.runtime.machine import ConversionPace
+from kvorum.storage import space as meters
 from kvorum.storage.space import SpaceMeter
 from kvorum.testing import Cluster, cluster
 from kvorum.thresholds import lowered
@@ -97,6 +101,89 @@ def test_one_full_node_keeps_its_reserve_and_catches_up_on_a_larger_disk(resolut
         nodes._machine("c").disk.capacity = 0
         nodes.sleep(30)
         assert (client.status("c").writable, client.status("c").records) == (True, 200)
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+@pytest.mark.parametrize("size", [1, 3])
+def test_large_value_is_stored_only_if_it_can_be_flushed(resolution, size):
+    with Cluster(size) as nodes, nodes.client(timeout_seconds=2) as client:
+        client.create_table("files", resolution=resolution)
+        table = client.table("files")
+        table["fits"] = bytes(DISK_BYTES // 8)
+        nodes.sleep(3)
+        with pytest.raises(Overloaded, match=r"disk full.*this size.*nothing was written"):
+            table["too large"] = bytes(DISK_BYTES // 2)
+        assert not table.get("too large").values
+        table["small"] = VALUE
+        table.delete("fits")
+        nodes.sleep(3)
+        assert not any(machine.disk.has_run_out for machine in nodes._machines("abc"[:size]))
+
+
+@pytest.mark.parametrize("resolution", ["lww", "atomic"])
+def test_small_disk_leaves_a_large_value_to_the_other_owners(resolution):
+    with Cluster() as nodes, nodes.client("a", timeout_seconds=5) as client:
+        for machine in nodes._machines("ab"):
+            machine.disk.capacity = 0
+        client.create_table("files", resolution=resolution)
+        nodes.sleep(1)
+        stored = 0
+        for key in "uvwxyz":
+            with suppress(Overloaded):  # Node c may lead the key's partition.
+                client.table("files")[key] = bytes(DISK_BYTES * 2 // 3)
+                stored += 1
+        nodes.sleep(3)
+        assert stored >= (6 if resolution == "lww" else 2)
+        assert client.status("c").writable
+        assert not nodes._machine("c").disk.has_run_out
+
+
+def test_small_update_is_refused_if_the_record_that_it_rewrites_does_not_fit():
+    with Cluster(1) as nodes, nodes.client(timeout_seconds=2) as client:
+        table, disk = client.table("default"), nodes._machine("a").disk
+        table.put("cart", bytes(DISK_BYTES // 4))
+        nodes.sleep(3)
+        disk.capacity = DISK_BYTES * 2 // 3
+        nodes.sleep(1)
+        with pytest.raises(Overloaded, match="this size"):
+            table.put("cart", b"a sibling")
+        table.put("other", b"a value")
+        table.delete("cart")
+        assert not disk.has_run_out
+
+
+@pytest.mark.parametrize("compacts", [False, True])
+def test_conversion_on_a_nearly_full_disk_waits_only_if_it_needs_compactions(compacts, monkeypatch):
+    with Cluster(1) as nodes, nodes.client() as client:
+        connect_commands_to(nodes, monkeypatch)
+        machine = nodes._machine("a")
+        space = machine.process.node.space
+        space.meter._fixed_reserve = 0 if compacts else RESERVE_BYTES
+        monkeypatch.setattr(meters, "default_reserve", lambda *_: RESERVE_BYTES)
+        stats = machine.engine.stats
+        machine.engine.stats = lambda: stats()._replace(compaction_bytes=int(compacts))
+        for number in count():
+            client.table("default")[str(number)] = VALUE
+            if space.meter.room < RESERVE_BYTES + DISK_BYTES // 16:
+                break
+        machine.conversion_pace = ConversionPace(records=2, delay_us=50_000)
+        pauses = []
+
+        def enlarge_after_a_while(seconds):
+            nodes.sleep(1)
+            pauses.append(client.status("a").conversion_obstacle)
+            assert len(pauses) < 20
+            if len(pauses) == 5 and compacts:
+                assert_mentions(kvorum("status").out, "paused", "disk space", "enlarge")
+                client.table("default")["beside"] = b"the pause"
+                machine.disk.capacity *= 2
+
+        monkeypatch.setattr(time, "sleep", enlarge_after_a_while)
+        monkeypatch.setattr(convert_layout, "PROGRESS_LINE_INTERVAL_SECONDS", -1)
+        other = "ring" if client.status("a").layout == "table" else "table"
+        result = kvorum("convert-layout", "--to", other)
+        assert result.code == 0
+        assert ("waiting for disk space" in result.err) == any(pauses) == compacts
 
 
 @pytest.mark.parametrize("remedy", ["start", "add", "enlarge", "delete"])

@@ -56,6 +56,7 @@ class OneStore:
         self._tape = tape
         self.buffer = self
         self.freeze_bytes = self.limit_bytes = 0
+        self.log = None
         self.start_count = 2
         self.nonce = bytes(8)
         self.writable = True

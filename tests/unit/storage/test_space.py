@@ -78,6 +78,12 @@ def test_largest_record_leaves_room_to_flush_the_buffered_ones():
     assert volume.meter.record_bytes_max == pytest.approx(4 * MB, rel=0.3)
 
 
+def test_largest_record_fits_into_the_log_however_many_pages_the_engine_can_reuse():
+    volume = Volume()
+    assert volume.level(188, 12, reusable=150) == "AMPLE"
+    assert volume.meter.record_bytes_max == pytest.approx(11.25 * MB, rel=0.01)
+
+
 def test_level_does_not_flap_at_its_threshold():
     volume = Volume()
     levels = [volume.level(10_000 - free, free) for free in (315, 310, 315, 340)]

@@ -257,7 +257,12 @@ class AtomicTables(Feature):
         status.partitions_led = len(self.groups.leaders)
         status.change_bytes = self.groups.retention.size_bytes
         status.logs_behind = self.groups.logs_behind
-        logs = self.groups.logs.values()
+        logs, core = self.groups.logs.values(), self._core
+        # A move also waits if only the stored changes of a partition have yet to arrive.
+        fetching = {log.partition for log in logs if log.awaits_history}
+        status.partitions_paused += sum(
+            map(core.space.pauses, fetching.difference(core.partitions.awaiting))
+        )
         if numbers := [
             log.partition for log in logs if not (log.is_voting or log.is_uninitialized)
         ]:

@@ -33,6 +33,7 @@ from kvorum.protocol.background_scheduler import (
     Task,
 )
 from kvorum.protocol.core import Core
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.storage.engine import EngineDamaged, EngineFailed
 from kvorum.thresholds import RETENTION_US
@@ -137,10 +138,9 @@ class HistoryTransfers(Task):
             self._end_round(transfer)
         return RECORD_SENT
 
-    def _can_store(self, transfer: _Transfer) -> bool:
+    def _can_store(self, transfer: _Transfer, size: int = 0) -> bool:
         space = self._core.space
-        space.refresh()
-        if space.is_critical or space.pauses(transfer.log.partition):
+        if not space.admit(Write.RAFT, size) or space.pauses(transfer.log.partition):
             return False
         return self._is_current(transfer) and transfer.log.is_readable and self._core.store.writable
 
@@ -170,7 +170,8 @@ class HistoryTransfers(Task):
         core.background.wake(self)
         if isinstance(response, NoResponse) or response.extent is None:
             return
-        if not self._can_store(transfer):
+        size = sum(len(entry) for _, _, entry in response.entries)
+        if not self._can_store(transfer, size):
             return
         if response.extent == asked:
             transfer.exhausted[member] = response.is_complete
@@ -178,7 +179,6 @@ class HistoryTransfers(Task):
         if extent_of(log) == asked:  # Otherwise the log was trimmed, and the page no longer fits.
             store_page(core.store, log, response.extent, response.entries)
             learn_put_ids(log, response.entries, core.env.wall - core.requests.put_ids.window_us)
-            size = sum(len(entry) for _, _, entry in response.entries)
             core.background.charge(RUN_RECEIVED * len(response.entries) + (size >> BYTES_SHIFT))
             # This page may bridge a gap at which another source had to stop.
             transfer.remaining.extend(transfer.exhausted)

@@ -101,6 +101,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.actions import APPEND, LEAD
 from kvorum.protocol.core import Core
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind
 from kvorum.protocol.internal_errors import contain
@@ -770,7 +771,6 @@ class AtomicRequests(TableKind):
         table = self._table(put.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
-        self._core.space.refresh()
         if self._core.conditions.find(APPEND, request.partition) is not None:
             # Step down, so that another owner with free disk space and a reachable majority can
             # take over. This node starts no election until it has both again.
@@ -790,7 +790,7 @@ class AtomicRequests(TableKind):
             self.fences.check(put, leader)
             value, request.record = self._call(function, request.key, put, record, dot, index)
             written = lww_record(value)
-            self._check_space(request.partition, table, put, written)
+            self._check_space(request.partition, table, put, written, len(record))
             request.may_be_written = True
             self._append(leader, request.key, put.partition_key, written, put.put_id, 0, record)
             leader.wait_for_commit(request, True)
@@ -801,7 +801,7 @@ class AtomicRequests(TableKind):
         request.record = record
         if value:
             record = request.record = lww_record(value)
-            self._check_space(request.partition, table, put, record)
+            self._check_space(request.partition, table, put, record, 0)
             request.may_be_written = True
             self._append(
                 leader,
@@ -818,14 +818,21 @@ class AtomicRequests(TableKind):
             leader.wait_for_commit(request, False, leader.check_of(request.key))
 
     def _check_space(
-        self, partition: int, table: TableSettings, put: PutRequest, record: bytes
+        self, partition: int, table: TableSettings, put: PutRequest, record: bytes, previous: int
     ) -> None:
-        """Raise ``NotWritten`` if a record is new data for which no majority has room."""
+        """Raise ``NotWritten`` if a record is new data, and this node or a majority lacks room.
+
+        The record is stored twice, and its log entry also has ``previous`` bytes of the old one.
+        """
         space = self._core.space
-        if space.full_members and is_alive(record) and not is_housekeeping(table, put):
-            owners = self.groups.ring.owners(partition)
-            if space.lacks_quorum(owners, len(owners) // 2 + 1):
-                raise NotWritten(OVERLOADED, f"{space.refusal_text(owners)}; nothing was written")
+        fits = space.admit(Write.RAFT, 2 * len(record) + previous)
+        if (fits and not space.full_members) or not is_alive(record) or is_housekeeping(table, put):
+            return
+        owners = self.groups.ring.owners(partition)
+        if space.lacks_quorum(owners, len(owners) // 2 + 1):
+            raise NotWritten(OVERLOADED, f"{space.refusal_text(owners)}; nothing was written")
+        if not fits:
+            raise NotWritten(OVERLOADED, f"{space.refusal_text()}; nothing was written")
 
     def _append(
         self,

@@ -27,6 +27,7 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import Task, take_steps
 from kvorum.protocol.core import Core
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.replicas.partition_state import Partition, ReplicaRole, ReplicaState
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.put import PutCoordinator
@@ -166,7 +167,7 @@ class ProgressReporter(Task):
             nearly,
             controller.paxos.disk,
             incomplete,
-            self._core.space.is_low,
+            self._core.space.refuses(Write.MOVE),
         )
 
     def incomplete_partitions(self) -> list[int]:

@@ -59,6 +59,7 @@ from kvorum.protocol.background_scheduler import (
     BackgroundScheduler,
 )
 from kvorum.protocol.background_share import FULL_SHARE
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
@@ -653,7 +654,7 @@ class MerkleDiff:
             if start >= leaf_start(LEAVES):
                 return
             del leaves[: bisect_left(leaves, leaf_of(start + b"\0\0"))]
-            if reader.shared.space.is_low:
+            if reader.shared.space.refuses(Write.MOVE):
                 for leaf in filter(reader.is_paused, leaves):
                     self._mark_uncertain(leaf)
                 leaves[:] = [leaf for leaf in leaves if not reader.is_paused(leaf)]

@@ -2,6 +2,7 @@
 
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.core import Core
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.health.conditions import Condition, Conditions
 from kvorum.protocol.replicas.partition_state import NOT_READY
 
@@ -10,9 +11,15 @@ def conditions_of(core: Core) -> Conditions:
     """Return the conditions of a node. They may be asked only once all components exist."""
     partitions, buffer, space = core.partitions, core.store.buffer, core.space
 
+    def is_full(_: int) -> bool:
+        return space.refuses(Write.CLIENT)
+
+    def is_exhausted(number: int) -> bool:
+        return space.refuses(Write.RAFT) and space.others_have_majority(number)
+
     def refusal() -> str:
         fault = core.fencing.reason or (buffer.has_storage_fault and buffer.refusal)
-        return str(fault or (space.refusal_text() if space.is_full else buffer.refusal or ""))
+        return str(fault or (space.refusal_text() if is_full(-1) else buffer.refusal or ""))
 
     def awaits_witness(number: int) -> bool:
         return core.rollbacks.is_waiting and not core.confirmation.of_disk(number)
@@ -27,7 +34,7 @@ def conditions_of(core: Core) -> Conditions:
     for condition, applies in {
         Condition.FENCED: lambda _: core.fencing.by is not None,
         Condition.STORAGE_FAULT: lambda _: buffer.has_storage_fault,
-        Condition.DISK_FULL: lambda _: space.is_full,
+        Condition.DISK_FULL: is_full,
         Condition.SLOW_FLUSH: lambda _: not (core.store.writable or buffer.has_storage_fault),
         Condition.HUNG_DISK: lambda _: core.sync_watch.hung_us > 0,
         Condition.CORRUPT_CHANGE: has_corrupt_change,
@@ -44,7 +51,7 @@ def conditions_of(core: Core) -> Conditions:
         Condition.DAMAGED_AND_BEHIND: lambda number: partitions.behind[number] > 0 and is_damaged(),
         Condition.INCOMPLETE: lambda number: not partitions.get(number).complete,
         Condition.LOST_RECORDS: lambda number: not partitions.get(number).complete and is_damaged(),
-        Condition.DISK_EXHAUSTED: space.sits_out,
+        Condition.DISK_EXHAUSTED: is_exhausted,
     }.items():
         conditions.poll(condition, applies)
     return conditions

@@ -30,6 +30,7 @@ from mypy_extensions import mypyc_attr
 from xxhash import xxh3_128_digest
 
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, TOO_LARGE, TOO_MANY_SIBLINGS
+from kvorum.model.key_hashing import table_id_of
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import (
     CHECKSUM_BYTES,
@@ -54,6 +55,7 @@ from kvorum.model.records.crdt_set_map import (
 )
 from kvorum.model.records.element_json import with_equal_removals
 from kvorum.model.records.hybrid_clock import HybridClock
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import (
     context_after_put,
     merge,
@@ -101,8 +103,9 @@ from kvorum.model.records.version_vector import (
     make_dot,
 )
 from kvorum.model.request_settings import RequestSettings
-from kvorum.model.tables import TableSettings
+from kvorum.model.tables import TableSettings, is_internal
 from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
@@ -224,7 +227,9 @@ class VersionWriter:
         "_env",
         "_record_bytes_max",
         "_records",
+        "_registry",
         "_renewal_reason",
+        "_space",
         "_store",
         "clock",
         "confirmed",
@@ -238,6 +243,8 @@ class VersionWriter:
         self._catch_up = catch_up
         self._clocks = clocks
         self._env = shared.env
+        self._registry = shared.registry
+        self._space = shared.space
         self._store = shared.store
         self._records = records
         self.clock = clock
@@ -298,8 +305,18 @@ class VersionWriter:
             copy = self._put_with_new_actor(held, context, clock, expiry, put)
         if copy is None:
             return None
+        self._admit(key, copy, put.is_delete)
         self._records.write(key, held, copy)
         return CreatedVersion(local_dot_of(copy), clock, copy)
+
+    def _admit(self, key: bytes, copy: bytes, is_delete: bool) -> None:
+        """Raise ``NotWritten`` if the disk has no room for the record that a put has produced."""
+        space = self._space
+        if space.admit(Write.CLIENT, len(copy)) or (is_delete and self._store.writable):
+            return
+        table = self._registry.live(table_id_of(key))
+        if table is None or not (is_internal(table) and space.admit(Write.RECEIPT, len(copy))):
+            raise NotWritten(OVERLOADED, f"{space.refusal_text()}; nothing was written")
 
     def _put_with_new_actor(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
@@ -341,6 +358,7 @@ class VersionWriter:
             if existing is not None:
                 return existing
         version = self._build_version(held, key, table.settings, context, ttl, put)
+        self._admit(key, version.copy, put.is_delete)
         self._records.write(key, held, version.copy)
         return version
 
@@ -360,7 +378,9 @@ class VersionWriter:
         """
         if not self.confirmed:
             self._renew_unconfirmed_id()
-        return self._build_version(held, key, table, context, ttl, put)
+        version = self._build_version(held, key, table, context, ttl, put)
+        self._admit(key, version.copy, put.is_delete)
+        return version
 
     def restore_record(self, key: bytes, partition_key: bytes, record: bytes) -> CreatedVersion:
         """Merge a whole record from a backup into this node's record. Raises ``NotWritten``.
@@ -381,6 +401,7 @@ class VersionWriter:
             merged = merge(record_of(held), record)
         copy = encode_stored_record(own, partition_key, merged)
         if copy != held:
+            self._admit(key, copy, not is_live(record, 0, 0))
             self._records.write(key, held, copy)
         first = Value(split_values(record)[0])
         return CreatedVersion(first.dot, first.clock, copy)

@@ -29,6 +29,7 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.overrides import override
 from kvorum.protocol.actions import READ, READ_QUORUM, WRITE
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.health.conditions import Conditions
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.merge_remote import Merger
@@ -158,17 +159,11 @@ class ReplicaHandler(BatchHandler):
     @override
     def begin(self) -> None:
         """Prepare for a batch by checking once whether the store accepts writes."""
-        self._space.refresh()
         self._refusal = self._buffer.refusal
         if isinstance(self._refusal, FlushTooSlow) and self._space.meter.has_shrunk_buffer:
             self._refusal = RETRY_LATER  # A small buffer is flushed quickly.
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
             self._refusal = RETRY_LATER
-
-    def _check_room(self) -> None:
-        """Check again before each write if the disk is so full that the batch may not fit."""
-        if self._space.meter.has_shrunk_buffer and self._refusal is None:
-            self.begin()
 
     @override
     def position(self) -> int:
@@ -184,7 +179,6 @@ class ReplicaHandler(BatchHandler):
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Store or merge a record, and return the response status."""
         partition = partition_of_key(key, self._shift)
-        self._check_room()
         if (
             self._refusal is not None
             or not is_in_record_space(key)
@@ -196,7 +190,7 @@ class ReplicaHandler(BatchHandler):
             return self._refuse(key, generation, epoch)
         counters = self._env.counters
         stored = self._records.get(key)
-        if self._space.refuses_replica(len(copy)) and self._needs_space(stored, copy):
+        if not self._space.admit(Write.REPLICA, len(copy)) and self._needs_space(stored, copy):
             return self._refuse_for_space()
         if stored:
             successor = plain_successor(stored, copy) or longer_successor(stored, copy)
@@ -251,7 +245,6 @@ class ReplicaHandler(BatchHandler):
         key range, they are stored without merging.
         """
         rows = unpack_run(body)
-        self._check_room()
         status = self._check_run(rows, epoch, generation)
         if status != OK:
             return status
@@ -262,7 +255,7 @@ class ReplicaHandler(BatchHandler):
         first = rows[0][0]
         if self._space.pauses(self._ring.partition_of_engine_key(first)):
             return self._refuse_for_space()
-        if self._space.is_full or self._space.refuses_replica(len(body)):
+        if not self._space.admit(Write.RUN, len(body)):
             # Check each record, so that deletes are stored even if the others do not fit.
             statuses = [self.on_put(key, copy, epoch, generation) for key, copy in rows]
             return OK if all(each == OK for each in statuses) else self._refuse_for_space()
@@ -334,7 +327,6 @@ class ReplicaHandler(BatchHandler):
     def on_hint(self, key: bytes, body: bytes, epoch: int, generation: int) -> int:
         """Store a hint for an unavailable owner, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
-        self._check_room()
         if (
             self._refusal is not None
             or not is_in_record_space(key)
@@ -344,10 +336,11 @@ class ReplicaHandler(BatchHandler):
             or table_id_of(key) in self._dropped
         ):
             return self._refuse(key, generation, epoch, True)
-        if self._space.is_full and self._needs_space(None, body[HINT_BYTES:]):
+        copy = body[HINT_BYTES:]
+        if not self._space.admit(Write.HINT, len(copy)) and self._needs_space(None, copy):
             return self._refuse_for_space()
         owner, w, disks = unpack_hint(body, 0)
-        status = self._hints.keep_hint(key, owner, w, disks, body[HINT_BYTES:])
+        status = self._hints.keep_hint(key, owner, w, disks, copy)
         if status != OK:
             self._env.counters.replica_refusals += 1
             self.payload = self._hints.refusal.encode()
@@ -358,13 +351,16 @@ class ReplicaHandler(BatchHandler):
         """Pass Raft log entries to the partition's Raft group, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
         self.payload = b""
-        self._check_room()
         if self._refusal is RETRY_LATER:
             return LATER
         if self._refusal:
             self.payload = str(self._refusal).encode()
             return UNWRITABLE
-        if self._space.sits_out(partition):
+        # The leader needs room for twice this size. Followers with disks like the leader's
+        # therefore never refuse an entry together, which would block the log.
+        if not self._space.admit(Write.RAFT, len(body)) and (
+            self._buffer.refusal or self._space.others_have_majority(partition)
+        ):
             return self._refuse_for_space()
         handler = self._shared.batch_handlers.get(OP_APPEND_ENTRIES)
         if handler is None:
@@ -373,9 +369,15 @@ class ReplicaHandler(BatchHandler):
         return status
 
     def _needs_space(self, stored: bytes | None, copy: bytes) -> bool:
-        return _adds_data(stored, copy, self._space.meter.record_bytes_max)
+        """Return False for a record that may use the reserve, if the write buffer has room."""
+        is_buffer_full = self._buffer.refusal is not None
+        return is_buffer_full or _adds_data(stored, copy, self._space.meter.record_bytes_max)
 
     def _refuse_for_space(self) -> int:
+        self.begin()  # The batch may only have filled the write buffer.
+        if self._refusal is RETRY_LATER:
+            self.payload = b""
+            return LATER
         self._env.counters.replica_refusals += 1
         self.payload = self._space.refusal_text().encode()
         return UNWRITABLE
@@ -463,9 +465,9 @@ class ReplicaHandler(BatchHandler):
             self._writable[partition] == generation
             and not self._forbidden[partition] & WRITE
             and not self._buffer.refusal
-            and not (
-                self._space.refuses_replica(len(copy))
-                and self._needs_space(self._records.get(key), copy)
+            and (
+                self._space.admit(Write.REPLICA, len(copy))
+                or not self._needs_space(self._records.get(key), copy)
             )
             and table_id_of(key) not in self._dropped
         ):

@@ -13,6 +13,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.keyspace import SPACE_BY_TABLE
+from kvorum.protocol.disk_space import Write
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
@@ -189,7 +190,12 @@ class Machine:
     def unfinished_conversion(self) -> str:
         """Describe a conversion of the layout that could have finished, but has not."""
         process = self.process
-        if process is None or self.volatile or self.has_damaged_files or process.node.space.is_full:
+        if (
+            process is None
+            or self.volatile
+            or self.has_damaged_files
+            or process.node.space.refuses(Write.CLIENT)
+        ):
             return ""
         text = unfinished_conversion(self.disk, self.engine.records)
         return text and f"{self.name} {text}"

@@ -7,6 +7,7 @@ from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.entry import changed_table_of, log_key
 from kvorum.features.atomic.raft.history import end_of_spared
 from kvorum.simulator.faults.membership_changes import add_member, decommission
+from kvorum.storage.space import SpaceLevel
 from kvorum.testing import Cluster
 from tests.unit.features.atomic.test_change_feed import (
     KEYS,
@@ -106,6 +107,17 @@ def test_partition_moves_only_after_its_changes(cluster, monkeypatch):
     stop_copies(monkeypatch)
     replace_all_nodes(cluster)
     assert drain(cluster, "paused", node="d") == KEYS
+
+
+def test_move_that_lacks_space_only_for_its_changes_is_reported_as_paused(cluster, monkeypatch):
+    stop_copies(monkeypatch)
+    add_member(cluster._world)
+    cluster.sleep(10)
+    node = cluster._machine("d").process.node
+    assert not node.partitions.awaiting
+    assert not node.status(0).partitions_paused
+    node.space.meter.level = SpaceLevel.LOW
+    assert node.status(0).partitions_paused > 0
 
 
 def test_former_owner_keeps_its_log_until_the_owners_have_copied_it(cluster, monkeypatch):

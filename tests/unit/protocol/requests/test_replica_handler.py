@@ -258,7 +258,7 @@ def test_replica_refuses_a_record_that_it_could_not_flush_but_accepts_a_smaller_
 ) -> None:
     monkeypatch.setattr(RecordingEnvironment, "free_disk_space", lambda _: 4 << 20)
     harness = OneNode()
-    assert not harness.node.space.is_low
+    assert harness.node.space.meter.level.name == "AMPLE"
     large = encode(seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1), bytes(2 << 20))})
     assert receive_put(harness, as_stored_record(large)) == UNWRITABLE
     assert receive_put(harness, as_stored_record(OLD)) == OK
