@@ -94,6 +94,7 @@ class DiskSpace:
         self._credit -= size
 
     def on_probe_interval(self) -> None:
+        self.meter.on_probe_interval()
         self._measure()
         self.sharing.on_probe_interval()
         if self._me in self.full_members:

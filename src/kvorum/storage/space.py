@@ -37,9 +37,9 @@ STEP_DIVISOR: Final = 16
 FLUSH_SPACE_FACTOR: Final = 3
 # A flush is at most this fraction of the capacity, so that it fits into half of the ballast.
 FLUSH_DIVISOR: Final = 128
-# The space of the files that a compaction has removed counts as free for this many measurements,
+# The space of the files that a compaction has removed counts as free for this many probe intervals,
 # because a file system takes a while to return it.
-RETURN_MEASUREMENTS: Final = 4
+RETURN_INTERVALS: Final = 4
 
 _peak_format: Final = Struct("<QQ")
 
@@ -98,8 +98,8 @@ class SpaceMeter:
         self._used_before_flush = 0  # The size of the engine soon after the last flush.
         self._flushed_segments = -1  # Their number when ``_engine`` was read.
         self._data_when_read = 0  # The size of the records at that time.
-        # The size of the engine's files and the free space, at the last reads of ``_engine``.
-        self._readings: deque[tuple[int, int]] = deque(maxlen=RETURN_MEASUREMENTS)
+        # For each recent probe interval, the peak size of the engine's files, and the free space.
+        self._readings: deque[tuple[int, int]] = deque([(0, 0)], RETURN_INTERVALS)
         self._measured_bytes = 0
         self._measured_segment = 0
         # The sizes of the engine and of its records when space was shortest.
@@ -183,11 +183,15 @@ class SpaceMeter:
         self._fit_buffer(self._share_of(free) + log.size_on_disk() - log.retention.size)
         log.retention.reserved_bytes = self.reserved_on_disk
 
+    def on_probe_interval(self) -> None:
+        self._readings.append((0, 0))
+
     def _with_removed_files(self, free: int) -> int:
         """Return the free space that will remain when the file system has finished its removals."""
         files = self.usage.files
         expected = [was_free + had - files for had, was_free in self._readings if had > files]
-        self._readings.append((files, free))
+        if files >= self._readings[-1][0]:
+            self._readings[-1] = (files, free)
         return max([free, *expected]) if self.compaction_reserve else free
 
     def _assess(self, log: WriteAheadLog, free: int, data_bytes: int | None) -> SpaceLevel:

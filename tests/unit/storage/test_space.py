@@ -15,7 +15,7 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineStats
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain
-from kvorum.storage.space import RETURN_MEASUREMENTS, SpaceMeter
+from kvorum.storage.space import RETURN_INTERVALS, SpaceMeter
 from tests.support.fakes.stores import store_on
 
 MB = 1 << 20
@@ -128,16 +128,17 @@ def test_output_of_a_finished_compaction_does_not_count_as_room():
     assert volume.level(4000, 2000, compaction=4000, temporary=4000) == "AMPLE"
     # The compaction ends, and another program takes some of the space. No flush follows.
     volume.sizes, volume.free = volume.sizes._replace(temporary_bytes=0), 4200 * MB
-    for _ in range(RETURN_MEASUREMENTS + 1):
-        volume.meter.measure(None)
+    for _ in range(RETURN_INTERVALS):
+        volume.meter.on_probe_interval()
+    volume.meter.measure(None)
     assert volume.meter.level.name == "FULL"
 
 
 def test_disk_is_not_full_while_the_file_system_removes_the_input_of_a_compaction():
     volume = Volume()
     assert volume.level(4500, 2500, compaction=4500, temporary=3000) == "LOW"
-    levels = [volume.level(3000, free, compaction=3000) for free in (2500, 3000, 7000)]
-    assert levels == ["AMPLE"] * 3
+    levels = [volume.level(3000, free, compaction=3000) for free in [2500] * 10 + [7000]]
+    assert set(levels) == {"AMPLE"}
 
 
 @pytest.mark.parametrize("free", [200, 10])
