@@ -7,8 +7,6 @@ MB = 1 << 20
 SMALL_VALUE_BYTES = (20, 200, 1000)
 LARGE_VALUE_BYTES = 50_000
 ATOMIC_PERIOD = 10  # One in this many tables is atomic.
-# A node compacts its files when a fifth of its data is gone, so a smaller drop leaves free pages.
-DROPPED_SHARE = 0.15
 BATCH_BYTES = MB
 BATCH_RECORDS = 500
 
@@ -56,9 +54,9 @@ class Contents:
         version = self.versions.get((table.name, key), 0)
         return None if version is None else table.value(key, version)
 
-    def load(self, client):
-        """Store all tables, and one more that is then dropped."""
-        records = int(self.large_table.records * DROPPED_SHARE)
+    def load(self, client, dropped_share):
+        """Store all tables, and one more that is then dropped. Return its number of records."""
+        records = int(self.large_table.records * dropped_share)
         dropped = Table("dropped", records, LARGE_VALUE_BYTES)
         for table in (dropped, *self.tables):
             client.create_table(table.name, resolution=table.resolution)

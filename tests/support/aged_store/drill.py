@@ -17,6 +17,9 @@ from tests.support.waiting import wait_until
 
 # The share of its disk that an engine's files may fill, by "Disk size" in ``production.md``.
 PLANNED_SHARES = {"lmdb": 0.6, "rocksdb": 0.3}
+# The size of the dropped table. A node compacts its files when a fifth of its data is gone, so only
+# a smaller drop leaves free pages. On RocksDB, a large drop would leave a conversion spare room.
+DROPPED_SHARES = {"lmdb": 0.15, "rocksdb": 0.02}
 LOADING_DISK_BYTES = 1 << 36  # A tmpfs takes memory only for its contents.
 SETTINGS = {
     # The write buffer is scaled down with the data, so that a delayed flush soon fills it.
@@ -108,19 +111,20 @@ class Drill:
         self._add_disk("a")
         self._cluster.start_again("a")
         self._cluster.convert_layout("table")
-        dropped = self._contents.load(self._client)
+        engine = self._cluster.engine
+        dropped = self._contents.load(self._client, DROPPED_SHARES[engine])
         self._wait_until(
             lambda: self._status().counters["dropped_records"] >= dropped,
             "the records of the dropped table remain",
         )
         self._restart(self._node.stop)  # A start flushes the drop.
-        if self._status().engine == "lmdb":
+        if engine == "lmdb":
             self._wait_until(
                 lambda: self._status().reusable_bytes > dropped * LARGE_VALUE_BYTES // 2,
                 "the dropped table has left no free pages",
             )
         status = self._status()
-        self._disk_bytes = int(status.engine_bytes / PLANNED_SHARES[status.engine])
+        self._disk_bytes = int(status.engine_bytes / PLANNED_SHARES[engine])
         options = f"remount,size={self._disk_bytes}"
         subprocess.run(["mount", "-o", options, self._node.data], check=True)
         return (
