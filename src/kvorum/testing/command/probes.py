@@ -135,7 +135,7 @@ class Probes:
             self._key_counts[table] = len(response.document["Table"]["KeySchema"])
         legacy = (document.get("KeyConditions") or {}).values()
         count = len(EQUALITY.findall(document.get("KeyConditionExpression") or ""))
-        count += sum(one["ComparisonOperator"] == "EQ" for one in legacy)
+        count += len([one for one in legacy if one["ComparisonOperator"] == "EQ"])
         return count == self._key_counts[table]
 
     def _run_batch(self, exchange: _Exchange, is_repeated: bool) -> Response:
