@@ -88,9 +88,9 @@ def test_node_starts_without_importing_the_search_or_numpy():
     assert not {"numpy", "kvorum.dynamodb.vectors.scoring"} & set(loaded)
 
 
-def test_strict_mode_leaves_the_results_of_searches_alone():
+def test_strict_mode_changes_the_results_of_searches_only_with_stale_indexes():
     docs = VectorTable(vector_index(), node=EmulatorNode())
-    docs.node.strict()
+    docs.node.control("PUT", "strict", without=["stale-indexes"])
     for x in (1, 2):
         docs.put("a", (x, 0))
         assert docs.search((0, 0)) == [("a", x)]
