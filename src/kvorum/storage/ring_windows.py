@@ -31,6 +31,9 @@ REMEMBERED_ENDS: Final = 16
 # After this many reads that each continue an earlier one, the rest of the ring will probably be
 # read too. A backup of a small store asks for each nonempty Merkle leaf separately.
 SEQUENTIAL_READS: Final = 4
+# The widest gap between two reads that continue each other. Without this limit, reads of random
+# leaves would look sequential until the distance between rows has been measured.
+GAP_MAX: Final = RING >> 9
 
 # Like `View.scan`. Its result is kept, so it must lack no row that a conversion moves meanwhile.
 Merge = Callable[[EngineScan, Ranges, bytes], Rows]
@@ -104,11 +107,12 @@ class RingWindows:
         # Reading through a gap is worthwhile if it has fewer rows than the seeks that it saves.
         # Those are the seeks in large tables, because each seek in a small table finds a row.
         large, tables, start = len(leaves.large), leaves.table_count, _point(lo)
-        gap_max = (max(large, 1) + 1) * self._row_distance
+        gap_max = min((max(large, 1) + 1) * self._row_distance, GAP_MAX)
         is_near = len([end for end in self._ends if 0 <= start - end <= gap_max]) > 0
         continued = self._continued = self._continued + 1 if is_near else 0
         is_sequential = continued >= SEQUENTIAL_READS
-        if is_sequential or (is_near and tables > 1):
+        # A scan for a single row only tests whether its range is empty.
+        if scan.limit > 1 and (is_sequential or (is_near and tables > 1)):
             # The window grows with the reads so far, which bounds the share that is read in vain.
             ahead = AHEAD_ROWS * max(continued - SEQUENTIAL_READS, 0) + AHEAD_ROWS_PER_TABLE * large
             ahead = AHEAD_ROWS + min(ahead, AHEAD_ROWS_PER_TABLE * tables)

@@ -133,6 +133,22 @@ def test_reading_every_fourth_partition_reads_few_rows_of_the_others():
     assert layout.engine.rows_read < 1.3 * len(found)
 
 
+def test_scans_of_random_leaves_after_a_start_do_not_read_ahead():
+    layout, _ = store_with([3000, 3000])
+    layout.engine.rows_read = 0
+    leaves = Random(2).sample(range(LEAVES), 200)
+    found = [row for leaf in leaves for row in scan(layout, leaf_start(leaf), leaf_start(leaf + 1))]
+    assert layout.engine.rows_read == len(found) > 0
+
+
+def test_tests_for_empty_partitions_do_not_read_ahead():
+    layout, _ = store_with([3000, 3000])
+    layout.engine.rows_read = 0
+    for first in range(0, 40 * 64, 64):
+        scan(layout, leaf_start(first), leaf_start(first + 64), 1)
+    assert layout.engine.rows_read <= 2 * 40
+
+
 def test_corrupt_key_in_a_small_table_hides_no_row_in_other_leaves():
     layout, rows = store_with([20, 20])
     own = [row for row in rows if row[0][17:25] == table_id(1)]
