@@ -7,7 +7,6 @@ first search whose results they change.
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.request_types import SearchVectors
-from kvorum.dynamodb.vectors.search import search_vectors
 from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.strict.stale_reads import StaleReads, explain_stale, is_shown
 from kvorum.model.users import AccessLevel
@@ -17,6 +16,9 @@ def stale_response(
     call: ApiCall, request: SearchVectors, current: bytes, stale: StaleReads, explainer: Explainer
 ) -> Steps[bytes]:
     """Return the response of a lagging index, given the ``current`` response of the search."""
+    # Imported on first use, because most nodes never search and should start without the cost.
+    from kvorum.dynamodb.vectors.search import search_vectors
+
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.READ)
     index = table.index(request.index_name)
     images = stale.images(table, index)
