@@ -20,6 +20,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
 )
 from kvorum.cli.framework.output import out
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.tools.load_generator import Histogram, Load, Measured, generate, merge_histograms
 from kvorum.errors import CommandFailed, SettingsInvalid, UnknownTable
 from kvorum.operating_system import IS_POSIX, interrupts_deferred
@@ -71,7 +72,7 @@ def bench(
         raise SettingsInvalid(
             f"--keys must be at least {slots} (the number of concurrent requests), but is {keys}"
         )
-    with connect_to(nodes) as client:
+    with connect_to(nodes) as client, printed_warnings():
         is_new_table = all(existing.name != table for existing in client.tables())
         addresses: str | list[str] = nodes
         # Use the addresses of the cluster's actual members, because some of the default addresses

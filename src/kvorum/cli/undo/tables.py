@@ -5,6 +5,7 @@ from kvorum.backup.undo.native_tables import native_undo
 from kvorum.backup.undo.reverter import TableUndo
 from kvorum.cli.data.dynamodb_tables import find_table
 from kvorum.cli.framework.parser import nearest
+from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.undo.dynamodb_items import ItemUndo
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.sync_client import Client
@@ -14,7 +15,8 @@ from kvorum.model.dynamodb_names import PREFIX, is_storage_name, public_names
 
 def live_tables(client: Client, names: list[str]) -> dict[str, TableUndo]:
     """Return the undo for each table, by the name of the native table that has its records."""
-    existing = client.tables()
+    with printed_warnings():
+        existing = client.tables()
     return dict(_live_table(client, existing, name) for name in names)
 
 
