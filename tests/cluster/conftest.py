@@ -18,6 +18,7 @@ QUICK = {
     "test_api_model.py",
     "test_check_of_passing_tests.py",
     "test_data_editors.py",
+    "test_dynamodb_commands.py",
     "test_http_clients.py",
     "test_internal_errors.py",
     "test_lambda_invoke.py",
@@ -25,6 +26,8 @@ QUICK = {
     "test_rights.py",
     "test_runbooks_coverage.py",
     "test_session_double_click.py",
+    "test_web_pages.py",
+    "test_webhook_timeout.py",
 }
 
 
