@@ -256,7 +256,7 @@ def test_scan_omits_a_record_that_has_become_corrupt_since_it_was_read_ahead(clu
     disk_store = machine.process.store
     at = SPACE_RECORDS
     for _ in range(8):
-        at = disk_store.scan(at, SPACE_HINTS, 1)[0][0] + b"\0"
+        at = disk_store.scan(at, SPACE_HINTS, 2)[0][0] + b"\0"  # One row would not read ahead.
     key = disk_store.scan(at, SPACE_HINTS, 1)[0][0]
     machine.rot(key)
     assert disk_store.scan(at, SPACE_HINTS, 1)[0][0] == key, "the row was not read ahead"
