@@ -10,6 +10,7 @@ from kvorum.client.runtime.turns import Turn
 from kvorum.features.ranges.watch import KeyWatches
 from kvorum.features.table_activity import TableActivity
 from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord
+from kvorum.protocol.peer_queries import PeerQueries
 from tests.support.api_model import clients
 
 
@@ -58,7 +59,15 @@ def takeover_keeps_dead_waiters(patch):
 
 
 def report_of_a_write_is_sent_once(patch):
-    patch.setattr(TableActivity, "on_connected", lambda self, member: None)
+    """Every report travels on the reporter's own connection, and a lost one is not repeated."""
+    on_stamp_query = TableActivity._on_stamp_query
+
+    def respond_on_own_connection(self, member, query):
+        if (stamp := on_stamp_query(self, member, query)) is not None:
+            self._core.env.send(member, stamp)
+
+    patch.setattr(TableActivity, "_on_stamp_query", respond_on_own_connection)
+    patch.setattr(PeerQueries, "on_member_reconnected", lambda self, member: None)
 
 
 def lost_lock_keeps_its_turn(patch):
