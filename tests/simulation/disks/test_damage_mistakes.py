@@ -19,6 +19,7 @@ from kvorum.simulator.workloads.dynamodb_calls import INDEXED, STREAMED
 from kvorum.storage import wal
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.simulation.dynamodb.test_faults import calm_plan, on_table
+from tests.support.mistake_plans import SEEDS_TRIED
 
 pytestmark = pytest.mark.long
 
@@ -113,7 +114,7 @@ def test_range_from_an_unconfirmed_scan_is_caught(monkeypatch):
 
 def assert_only_the_mistake_fails(draw, mistake, checker):
     seen = set()
-    for seed in range(1, 12):
+    for seed in range(1, 1 + SEEDS_TRIED):
         with pytest.MonkeyPatch.context() as patch:
             mistake(patch)
             seen.update(map(checker_of, run_plan(draw(seed), until=checker).failures))
