@@ -202,7 +202,7 @@ SAFETY: Final = {
                 "table_refusal key_refusal _is_confined _may_read may_list review _is_visible "
                 "_check_request _frame_refusal request_refusal required_rights",
             ),
-            *_functions("model/users.py", "user rights _rights_among level _covers"),
+            *_functions("model/users.py", "user _rights_among level _covers"),
             *_functions("protocol/request_handlers.py", "right_for_table right_to_create"),
         ],
         [

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from scripts.mutation.__main__ import find_mutants
 from scripts.mutation.mutants import mutations_of
-from scripts.mutation.targets import AREAS, SOURCES, TESTS, nearest_tests
+from scripts.mutation.targets import AREAS, GROUPS, SOURCES, TESTS, nearest_tests
 
 ROOT = Path(__file__).parents[2]
 SOURCE = """
@@ -103,6 +104,13 @@ def test_default_targets_and_their_tests_exist(name):
         assert (f"def {function}(" if function else "def ") in (ROOT / SOURCES / file).read_text()
     for pattern in AREAS[name].tests:
         assert list((ROOT / TESTS).glob(pattern)), pattern
+
+
+@pytest.mark.long
+def test_every_default_target_can_be_mutated(monkeypatch):
+    """One function without a mutation would stop ``make mutate``."""
+    monkeypatch.chdir(ROOT)
+    assert find_mutants(list(GROUPS), [])
 
 
 def test_other_files_get_the_unit_tests_of_their_package(monkeypatch):
