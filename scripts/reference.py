@@ -7,12 +7,12 @@ from pathlib import Path
 from textwrap import fill
 from typing import Final
 
-from kvorum import config
 from kvorum.admin import metrics
+from kvorum.base import config
+from kvorum.base.counters import MEANINGS
 from kvorum.cli.framework.help import argument_text, paragraphs_of
 from kvorum.cli.framework.parser import Parameter, parameters_of
 from kvorum.cli.framework.registry import NAMES, Command
-from kvorum.counters import MEANINGS
 from kvorum.model.table_options import FIXED_AT_CREATION, OPTIONS
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"

@@ -9,7 +9,7 @@ depend on real time. ``tests/tidy/test_stages.py`` has the reason for each file 
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from kvorum.operating_system import usable_cores
+from kvorum.base.operating_system import usable_cores
 
 
 class Tier(Enum):

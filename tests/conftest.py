@@ -13,7 +13,7 @@ import pytest
 import pytest_timeout
 from hypothesis import HealthCheck, settings
 
-from kvorum.libraries import ACTIVE
+from kvorum.base.libraries import ACTIVE
 from kvorum.server.environment import ERROR_FILE_VARIABLE
 from tests.support.internal_errors import InternalErrors
 from tests.support.leaks import leaks_since, snapshot

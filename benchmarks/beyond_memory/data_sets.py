@@ -13,7 +13,7 @@ import kvorum
 from benchmarks.large.plan import check_count
 from benchmarks.requests.dynamodb_client import Servers, request
 from benchmarks.requests.dynamodb_throughput import TABLE
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 BATCH: Final = 1000
 PARALLEL_CALLS: Final = 3

@@ -23,12 +23,12 @@ from benchmarks.harness.private_memory import PeakMemory
 from benchmarks.large.kvorum_steps import STALL_SECONDS, disk_bytes
 from benchmarks.large.plan import check_count
 from benchmarks.requests.dynamodb_client import Servers
+from kvorum.base.config import NodeConfig
+from kvorum.base.retry import ProgressTimeout
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports
 from kvorum.client.net.addresses import Address
-from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
 from kvorum.model.quorum import Durability
-from kvorum.retry import ProgressTimeout
 from kvorum.server.disk.engine_benchmark import evict_page_cache
 from kvorum.wire.messages import StatusAnswer
 

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from benchmarks.harness.c_programs import program
 from benchmarks.harness.stalls import showing_stalls
+from kvorum.base.retry import ProgressTimeout, work_done
 from kvorum.cli.node.child_processes import free_ports
 from kvorum.model.cluster.topology import (
     DEFAULT_N,
@@ -28,7 +29,6 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.retry import ProgressTimeout, work_done
 from kvorum.wire.client_frames import DEFAULT, put_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import PUT_OK, REFUSED, UNKNOWN, WELCOME, FrameReader

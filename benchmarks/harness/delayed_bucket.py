@@ -17,7 +17,7 @@ from typing import Final
 from unittest.mock import patch
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 URL: Final = "s3://bucket"
 PAGE_ENTRIES: Final = 1_000

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.config import NodeConfig
-from kvorum.counters import Counters
+from kvorum.base.config import NodeConfig
+from kvorum.base.counters import Counters
 from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.member_status import (
     FIRST_INCARNATION,

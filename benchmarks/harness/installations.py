@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from unittest.mock import patch
 
-from kvorum.libraries import DIRECTORY, UnusableLibraries, read_manifest
+from kvorum.base.libraries import DIRECTORY, UnusableLibraries, read_manifest
 from scripts import compiled
 
 

@@ -23,9 +23,9 @@ from benchmarks.large import client_programs
 from benchmarks.large.plan import Plan, Step, check_count, check_export
 from benchmarks.large.steady_writer import SteadyWriter
 from benchmarks.requests.macro import cpu_seconds, settle
+from kvorum.base.retry import ProgressTimeout
 from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
 from kvorum.model.quorum import Durability
-from kvorum.retry import ProgressTimeout
 from kvorum.wire.messages import StatusAnswer
 
 VICTIM: Final = "c"  # the node that is killed

@@ -38,7 +38,7 @@ from benchmarks.harness.progress import reporting
 from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.large.plan import check_count
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.server.disk.engine_benchmark import evict_page_cache, opened_store, time_gets

@@ -12,8 +12,8 @@ from itertools import count, islice
 from random import Random
 from typing import Any
 
-from kvorum.config import NodeConfig
-from kvorum.counters import Counters
+from kvorum.base.config import NodeConfig
+from kvorum.base.counters import Counters
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, make_topology

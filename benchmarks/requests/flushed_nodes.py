@@ -18,7 +18,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient

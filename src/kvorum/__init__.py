@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 # This import decides whether the other modules load as pure Python or as compiled extension
 # modules, so it must come first.
-from kvorum import libraries as libraries
+from kvorum.base import libraries as libraries
+from kvorum.base.text_encoding import bare
 from kvorum.errors import (
     BadContext,
     BadRequest,
@@ -43,7 +44,6 @@ from kvorum.errors import (
     UndecodableValue,
     UnknownTable,
 )
-from kvorum.text_encoding import bare
 
 if TYPE_CHECKING:
     from kvorum import errors

@@ -93,7 +93,9 @@ def test_processes_are_inspected_on_macos_without_the_proc_file_system(tool, tmp
         "print(held and not has_file_open(os.getpid(), 'file'))",
     }[tool]
     imitate("darwin", monkeypatch)
-    imports = "import os, time\nfrom kvorum.operating_system import busy_seconds, has_file_open\n"
+    imports = (
+        "import os, time\nfrom kvorum.base.operating_system import busy_seconds, has_file_open\n"
+    )
     assert python("-c", imports + program, cwd=tmp_path) == "True\n"
 
 

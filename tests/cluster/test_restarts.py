@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import DurabilityName
 from kvorum.server.disk.datadir import open_data
 from kvorum.wire.messages import StatusAnswer

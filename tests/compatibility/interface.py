@@ -227,7 +227,7 @@ def setting_interface() -> Promises:
     """List the names of the settings."""
     import msgspec
 
-    from kvorum.config import NodeConfig
+    from kvorum.base.config import NodeConfig
 
     return {field.name: [] for field in msgspec.structs.fields(NodeConfig)}
 

@@ -42,7 +42,7 @@ from typing import Any
 import msgspec
 
 import kvorum
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from tests.compatibility import interface
 from tests.compatibility.consumers import write_consumers
 from tests.compatibility.features import IN_THE_PAST, YEAR, write_features

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.protocol.replicas.record_summary import LEAF_HASHES, is_complete, update_summary

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.server.disk.datadir import open_data
 from tests.compatibility.old_writer import write_keys

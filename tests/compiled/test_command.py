@@ -28,7 +28,7 @@ from tests.support.waiting import wait_until
 pytestmark = [requires("compiler"), pytest.mark.timeout(600)]
 
 SHORT_LIST = '\nCOMPILED.clear()\nCOMPILED[""] = "counters fault_points"\n'
-SHOW_FILE = "import kvorum.counters; print(kvorum.counters.__file__)"
+SHOW_FILE = "import kvorum.base.counters; print(kvorum.base.counters.__file__)"
 
 
 def build_wheel(source: Path, target: Path, **variables: str) -> Path:
@@ -94,7 +94,7 @@ def compiled_wheel(source, tmp_path_factory):
 def newer_wheel(source, tmp_path_factory):
     folder = tmp_path_factory.mktemp("newer")
     shutil.copytree(source, folder / "source")
-    append(folder / "source/src/kvorum/counters.py", "# newer\n")
+    append(folder / "source/src/kvorum/base/counters.py", "# newer\n")
     return build_wheel(folder / "source", folder)
 
 
@@ -154,8 +154,8 @@ def test_upgrade_and_uninstall_remove_the_compiled_modules(installer, wheel, new
 @pytest.mark.parametrize(
     ("pattern", "content", "reason"),
     [
-        ("counters.py", None, "counters.py has changed"),
-        ("config.py", None, "config.py has changed"),
+        ("base/counters.py", None, "counters.py has changed"),
+        ("base/config.py", None, "config.py has changed"),
         ("_compiled/manifest.json", '{"suffix": ', "incomplete or damaged"),
         ("_compiled/kvorum__mypyc*", "not a library", "cannot be loaded"),
     ],
@@ -233,7 +233,7 @@ def test_upgrade_during_compilation_is_noticed(compiled_wheel, wheel, tmp_path, 
 
     @contextmanager
     def build_while_upgrading(*_):
-        append(package / "counters.py", "# newer\n")
+        append(package / "base/counters.py", "# newer\n")
         yield built
 
     monkeypatch.setattr(installing, "built_libraries", build_while_upgrading)

@@ -14,11 +14,11 @@ import pytest
 import urllib3
 
 import kvorum
-from kvorum.build_info import is_pure
+from kvorum.base.build_info import is_pure
+from kvorum.base.thresholds import RESTORE_RUN_RECORDS
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.storage.wal_records import decode_frames
 from kvorum.testing import Cluster
-from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.messages import BulkPut, BulkTaken, OptionsRestore, TableAnswer
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery, LogState

@@ -12,9 +12,9 @@ from unittest import mock
 
 from kvorum.admin.restart_check import check_restart
 from kvorum.backup import repository
+from kvorum.base.config import NodeConfig
 from kvorum.cli.framework import common_options
 from kvorum.client.sync_client import Client
-from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient

@@ -11,8 +11,8 @@ from itertools import count
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import Request, make_get, make_put
-from kvorum.config import NodeConfig
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import Machine

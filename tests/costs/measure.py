@@ -5,7 +5,7 @@ import multiprocessing
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from kvorum.operating_system import usable_cores
+from kvorum.base.operating_system import usable_cores
 from tests.costs import (
     contended_operations,
     data,

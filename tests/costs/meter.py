@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from kvorum.base.overrides import override
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.overrides import override
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.runtime.connections import SimulatedConnection
 from kvorum.simulator.runtime.disk import Disk, SimulatedFile

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.record import first_record

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvorum.base.thresholds import lowered
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.thresholds import lowered
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 

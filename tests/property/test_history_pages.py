@@ -6,6 +6,7 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvorum.base.thresholds import HISTORY_PAGE_ENTRIES
 from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry
 from kvorum.features.atomic.raft.history import read_spared
 from kvorum.features.atomic.raft.history_pages import HistoryPage, extent_of, store_page
@@ -18,7 +19,6 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.model.tables import TableRegistry
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
-from kvorum.thresholds import HISTORY_PAGE_ENTRIES
 
 TABLES = [b"table-%02d" % number for number in range(3)]
 START = 100

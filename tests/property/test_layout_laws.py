@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS, lowered
 from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.server.disk.engine_registry import open_engine
@@ -13,7 +14,6 @@ from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import MemtableFlush, drain
 from kvorum.storage.key_ranges import limited
 from kvorum.storage.write_buffer import WriteBuffer
-from kvorum.thresholds import FLUSH_CHUNK_RECORDS, lowered
 from tests.support.seeds import first_seed
 
 # The extreme values make the increment of a prefix carry.

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from kvorum.base.thresholds import AMENDMENT_WRITES, FLUSH_CHUNK_RECORDS
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -13,7 +14,6 @@ from kvorum.storage.engine import Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import open_store
-from kvorum.thresholds import AMENDMENT_WRITES, FLUSH_CHUNK_RECORDS
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.summaries import assert_summary_matches_records
 from tests.support.records import dot, value

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from kvorum.base.thresholds import lowered
 from kvorum.model.key_hashing import (
     SECOND_HASH_OFFSET,
     SPACE_HINTS,
@@ -23,7 +24,6 @@ from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.identity import Identity
 from kvorum.storage.store import Store
 from kvorum.storage.write_buffer import VolatileBuffer
-from kvorum.thresholds import lowered
 from tests.support.records import dot, value
 
 TABLES = (b"table  a", b"table  b")

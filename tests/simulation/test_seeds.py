@@ -4,7 +4,8 @@ from itertools import count
 
 import pytest
 
-from kvorum.operating_system import usable_cores
+from kvorum.base.operating_system import usable_cores
+from kvorum.base.thresholds import CONSTANTS
 from kvorum.simulator.plans.generate import LARGE_CLUSTER_SIZES, draw_plan
 from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.generate_continuous import draw_continuous
@@ -17,7 +18,6 @@ from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import Result, Totals, run_plan, run_seed, run_seeds
-from kvorum.thresholds import CONSTANTS
 from tests.simulation.mistakes.core import PlanGenerator
 from tests.support.plans import (
     draw_afters,

@@ -1,6 +1,6 @@
 """Lets a test enable fault points by name."""
 
-from kvorum.fault_points import POINTS, Faults
+from kvorum.base.fault_points import POINTS, Faults
 
 
 class Died(Exception):

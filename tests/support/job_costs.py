@@ -7,11 +7,11 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.simulator.runtime import connections
 from kvorum.storage.write_buffer import WriteBuffer

@@ -47,7 +47,7 @@ ms, so the traces are the same on every machine. The commands are:
     full a | rot a k                   Fill the disk, or corrupt the stored record of k.
     flush a | hide a k                 Flush the memtable, or make the engine deny that k exists.
     busy                               Leave nodes no budget for checking their reads locally.
-    limit raft_log_bytes=1             Change a constant of ``kvorum.thresholds``.
+    limit raft_log_bytes=1             Change a constant of ``kvorum.base.thresholds``.
     resize a 900000                    Change the size of a disk, in a cluster with "disks".
     slow a 20                          Make the disk this many times as slow.
     narrow a b 1000                    Limit the link from a to b to this many kbit/s.
@@ -76,9 +76,10 @@ from typing import Any
 
 from msgspec import structs
 
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND, CONSTANTS, lowered
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
-from kvorum.config import NodeConfig
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.features.atomic.raft.log import RaftLog
@@ -97,7 +98,6 @@ from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 from kvorum.simulator.workloads.listing import SimulatedListing
 from kvorum.storage.flush import drain
-from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, CONSTANTS, lowered
 from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 from kvorum.wire.messages.backup_log import (
     FramesAnswer,

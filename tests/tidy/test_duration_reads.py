@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvorum.durations import DURATIONS, Derived, Scalable
+from kvorum.base.durations import DURATIONS, Derived, Scalable
 
 PACKAGE = Path(__file__).parents[2] / "src" / "kvorum"
 VARYING = {name.upper() for name, one in DURATIONS.items() if isinstance(one, Scalable | Derived)}
@@ -30,7 +30,7 @@ def test_no_duration_is_copied_on_import() -> None:
     copied = [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path, text in texts.items()
-        if "kvorum.durations" in text
+        if "kvorum.base.durations" in text
         for name in read_on_import(ast.parse(text))
     ]
     assert not copied, "read the duration where it is used, or derive a new one in the table"

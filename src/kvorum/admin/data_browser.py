@@ -19,6 +19,7 @@ from kvorum.admin.json_views import (
     written_text,
 )
 from kvorum.admin.schemas import Encoding, Key, Request, TableName, decoded, json_response
+from kvorum.base.text_encoding import cut_text, from_base64url, to_base64url
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record, make_keys_request
@@ -30,7 +31,6 @@ from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.text_encoding import cut_text, from_base64url, to_base64url
 
 if TYPE_CHECKING:
     from kvorum.admin.handlers import Api

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from kvorum.counters import Counters
+from kvorum.base.counters import Counters
 
 # These time series are exported, even with the value 0, as soon as an operation has had one
 # request. Prometheus needs two samples to compute a rate, so it would miss the first error if the

@@ -39,11 +39,11 @@ from kvorum.admin.schemas import (
     requested_key,
 )
 from kvorum.admin.status import status_document
+from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.client.follow.requests import make_list_request
 from kvorum.client.follow.results import describe_consumers
 from kvorum.client.inspection_results import describe_tables
 from kvorum.client.ops.control_requests import make_list_tables
-from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.query_string import int_parameter
 from kvorum.model.cluster.machines import failure_domains

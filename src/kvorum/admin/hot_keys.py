@@ -6,12 +6,12 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.terminal_text import distinct_label
+from kvorum.base.text_encoding import cut_text
 from kvorum.client.ops.control_requests import make_top_request, make_topology_request
 from kvorum.errors import KvorumError, NoNodeReachable, NotAllowed
 from kvorum.http.openapi_schemas import Bytes, bytes_document
 from kvorum.model.cluster.topology import Topology
-from kvorum.terminal_text import distinct_label
-from kvorum.text_encoding import cut_text
 from kvorum.wire.messages.hot_keys import KEY_PREFIX_BYTES, KeyCount, TopAnswer
 
 LIVE_SECONDS: Final = 2  # The duration of each measurement of a live display.

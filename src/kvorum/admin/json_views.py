@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
+from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.client import results
 from kvorum.client.results import oldest_first
 from kvorum.errors import SettingsInvalid
 from kvorum.http.openapi_schemas import Ack, Bytes, bytes_document, table_fields, table_type
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Resolution
-from kvorum.text_encoding import from_base64url, to_base64url
 
 if TYPE_CHECKING:
     from kvorum.client.inspection_results import TableDescription

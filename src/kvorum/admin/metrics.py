@@ -1,7 +1,7 @@
 """A node's Prometheus metrics, which are computed from its state at each scrape.
 
-Every counter in ``counters.py`` is exported under its own name. Every numeric field of the node's
-status is exported under the name and unit that ``GAUGES`` gives it. The metrics reference is
+Every counter in ``base/counters.py`` is exported under its own name. Every numeric field of the
+node's status is exported under the name and unit that ``GAUGES`` gives it. The metrics reference is
 generated from the descriptions in this module, and a test compares it with a real scrape.
 """
 
@@ -13,9 +13,10 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.admin import dynamodb_metrics
 from kvorum.admin.consumer_status import Consumer, ConsumerState, consumer_document
-from kvorum.build_info import BUILD
+from kvorum.base.build_info import BUILD
+from kvorum.base.counters import DURATION_BOUNDS, MEANINGS, OperationCounts
+from kvorum.base.thresholds import RETENTION_US
 from kvorum.client.follow.results import describe_consumers
-from kvorum.counters import DURATION_BOUNDS, MEANINGS, OperationCounts
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.load.feature import LoadMonitor
@@ -28,7 +29,6 @@ from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
-from kvorum.thresholds import RETENTION_US
 from kvorum.triggers.backlog import TRIGGER
 from kvorum.wire.messages import StatusAnswer
 

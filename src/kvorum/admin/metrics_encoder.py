@@ -13,7 +13,7 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from kvorum.admin.metrics import MetricDefinition, Scrape, describe
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 PART_LINES: Final = 100  # About a millisecond of work.
 OPENMETRICS_END: Final = b"# EOF\n"

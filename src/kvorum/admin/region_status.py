@@ -10,8 +10,8 @@ from kvorum.admin.rebalance_progress import (
     seconds_to_finish,
 )
 from kvorum.admin.replication_lag import lag_into, last_lag_into
+from kvorum.base.durations import DAY_US
 from kvorum.client.inspection_results import Statuses, answers_in
-from kvorum.durations import DAY_US
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology

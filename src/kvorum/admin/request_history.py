@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.counters import DURATION_BOUNDS
 from kvorum.client.inspection_results import Statuses
-from kvorum.counters import DURATION_BOUNDS
 from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS
 from kvorum.wire.messages import Sample, StatusAnswer
 

@@ -6,6 +6,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from kvorum.base.text_encoding import as_utf8
 from kvorum.errors import FAILURES, BadRequest, KvorumError, Throttled, TooLarge, code_of
 from kvorum.http.errors import HttpProblem, error_headers
 from kvorum.http.exchange import HttpResponse
@@ -13,7 +14,6 @@ from kvorum.http.headers import Headers, may_be_json
 from kvorum.http.openapi_schemas import Yes, documented
 from kvorum.model.table_options import LONGEST_TTL_SECONDS
 from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
-from kvorum.text_encoding import as_utf8
 
 JSON: Final = "application/json"
 HTML: Final = "text/html; charset=utf-8"

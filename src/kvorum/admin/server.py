@@ -22,6 +22,7 @@ from kvorum.admin.origin_check import (
 )
 from kvorum.admin.routes import ROUTES, AdminOperation, query_of
 from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
+from kvorum.base.overrides import override
 from kvorum.client.net.addresses import Address
 from kvorum.errors import KvorumError
 from kvorum.http.basic_auth import admit, credentials_in
@@ -34,7 +35,6 @@ from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.rate_limits import BYTES, WORK
 from kvorum.model.users import MONITOR, AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.internal_errors import (
     report_error,
 )

@@ -34,9 +34,9 @@ from kvorum.backup.frame_compression import FrameCompressor
 from kvorum.backup.location import BackupPath
 from kvorum.backup.pieces import PieceReader, PieceWriter, open_for_reading
 from kvorum.backup.stores.store import BackupDamaged as BackupDamaged
+from kvorum.base.operating_system import sync_file
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
-from kvorum.operating_system import sync_file
 
 MAGIC: Final = b"KVL"
 PLAIN: Final = MAGIC + b"F"

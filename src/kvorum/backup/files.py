@@ -11,8 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, cast
 
-from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import (
+from kvorum.base.operating_system import (
     IS_POSIX,
     O_DIRECTORY,
     O_NOFOLLOW,
@@ -21,6 +20,7 @@ from kvorum.operating_system import (
     user_id,
     user_name,
 )
+from kvorum.errors import SettingsInvalid
 
 MARKER: Final = "kvorum-backup.json"
 ENCRYPTED_MARKER: Final = "kvorum-backup.encrypted"

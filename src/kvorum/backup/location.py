@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 from kvorum.backup.files import BACKUP_NAME
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.backup.stores.store import Store
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 
 @dataclass(frozen=True)

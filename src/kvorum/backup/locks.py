@@ -12,9 +12,9 @@ from typing import BinaryIO, Final
 
 from kvorum.backup.files import CLAIM, LOCK, MARKER, UNSUPPORTED, open_private
 from kvorum.backup.stores.store import Lock, Locks
+from kvorum.base.operating_system import IS_POSIX, lock_file
+from kvorum.base.overrides import override
 from kvorum.errors import InUse
-from kvorum.operating_system import IS_POSIX, lock_file
-from kvorum.overrides import override
 
 REFRESH_SECONDS: Final = 10.0
 ABANDONED_SECONDS: Final = 120.0

@@ -15,8 +15,8 @@ from kvorum.backup.location import BackupPath, own_files, store_of
 from kvorum.backup.manifest import readable_manifests
 from kvorum.backup.stores.encryption import EncryptedStore, key_id_of
 from kvorum.backup.stores.store import BackupDamaged
+from kvorum.base.operating_system import sync_file
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import sync_file
 
 FORMAT: Final = 1
 FORMAT_ENCRYPTED: Final = 3

@@ -25,7 +25,7 @@ from kvorum.backup.location import (
 from kvorum.backup.stores.encryption import CHUNK_BYTES
 from kvorum.backup.stores.parallel import delete_all, run_ahead
 from kvorum.backup.stores.store import BackupDamaged, Store
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 PIECES: Final = "pieces"
 PIECE_BYTES: Final = 16 << 20

@@ -15,6 +15,8 @@ from typing import Any, Final
 from kvorum.backup.data_file import BackupRow
 from kvorum.backup.restore_buffer import RestoreBuffer
 from kvorum.backup.restore_order import POSITION_BITS, Positioned, sorted_bands
+from kvorum.base.retry import Retry
+from kvorum.base.thresholds import RESTORE_RUN_RECORDS
 from kvorum.client.arguments import PutOptions
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.ops.control_requests import ControlRequest
@@ -24,8 +26,6 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, TooLarge
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash, blake2b
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
-from kvorum.retry import Retry
-from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX, RestoreAnswer, RestoreQuery
 

@@ -26,6 +26,7 @@ from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
 from kvorum.backup.trigger_state import with_new_table_ids
 from kvorum.backup.users import RestoredUsers, restore_users
+from kvorum.base.retry import Retry
 from kvorum.client.inspection_results import TableDescription, answers_in, describe_tables
 from kvorum.client.ops.control_requests import ControlRequest, make_create_table, make_list_tables
 from kvorum.client.sync_client import Client
@@ -39,7 +40,6 @@ from kvorum.model.records.liveness import is_live
 from kvorum.model.table_options import BASIC_OPTIONS, FIXED_FOR_ATOMIC, TableOptions
 from kvorum.model.table_owners import RESTORED_NAME_MAX
 from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
-from kvorum.retry import Retry
 from kvorum.wire.messages import OptionsRestore, TableAnswer, TableSet
 from kvorum.wire.messages.backup import RESTORE, HashesAnswer, HashesQuery
 from kvorum.wire.messages.dynamodb import DynamoQuery

@@ -5,13 +5,13 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, NoReturn
 
-from kvorum.backoff import Backoff
 from kvorum.backup.location import (
     BackupPath,
 )
 from kvorum.backup.manifest import readable_manifests
 from kvorum.backup.repository import Clock, backups_in
 from kvorum.backup.service_claim import RestartRequired, ServiceClaim
+from kvorum.base.backoff import Backoff
 from kvorum.errors import BadRequest, InUse, KvorumError, NotAllowed, SettingsInvalid
 
 # How often to check the clock while waiting, because it may jump or the machine may be suspended.

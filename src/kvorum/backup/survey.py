@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kvorum.backup.catalog import Catalog
 from kvorum.backup.vouching import Vouching
+from kvorum.base.retry import ProgressTimeout, Retry
 from kvorum.client.ops.control_requests import (
     ControlRequest,
     make_topology_request,
@@ -24,7 +25,6 @@ from kvorum.model.cluster.regions import entries_of, holders
 from kvorum.model.cluster.topology import FOUNDING_FORMAT, PartitionEntry, Topology
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
-from kvorum.retry import ProgressTimeout, Retry
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 # Timeout for a hash request, which a node can serve without reading records.

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import takewhile
 
+from kvorum.base.text_encoding import bare
 from kvorum.cli.framework import error_handling
 from kvorum.cli.framework.parser import HELP, JSON, NoSuchOption, UsageError, nearest, parse
 from kvorum.cli.framework.registry import NAMES, SUGGESTIONS, Command, find_command
@@ -17,7 +18,6 @@ from kvorum.cli.framework.stdio import (
     write_line,
 )
 from kvorum.errors import KvorumError
-from kvorum.text_encoding import bare
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -111,8 +111,8 @@ def _summary_of(line: str) -> str:
 
 
 def _show_version() -> None:
-    from kvorum.build_info import SOFTWARE
-    from kvorum.libraries import ACTIVE
+    from kvorum.base.build_info import SOFTWARE
+    from kvorum.base.libraries import ACTIVE
 
     text = SOFTWARE
     if ACTIVE.problem:

@@ -17,14 +17,15 @@ from collections.abc import AsyncGenerator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import LONG_POLL, LONG_POLL_HEDGE
+from kvorum.base.overrides import override
 from kvorum.client.arguments import V
 from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import AsyncLifecycle
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.ops.requests import Request
 from kvorum.client.runtime.call_deadline import CallDeadline
-from kvorum.durations import LONG_POLL, LONG_POLL_HEDGE
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadRequest,
@@ -35,7 +36,6 @@ from kvorum.errors import (
 )
 from kvorum.model.table_options import TableOptions
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.async_interface import AsyncRuntime

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from kvorum.base.durations import SLOW_REQUEST_HEDGE
+from kvorum.base.overrides import override
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.durations import SLOW_REQUEST_HEDGE
 from kvorum.errors import (
     BadRequest,
     KvorumError,
@@ -21,7 +22,6 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.dynamodb_names import PREFIX
-from kvorum.overrides import override
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 if TYPE_CHECKING:

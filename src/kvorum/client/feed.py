@@ -9,14 +9,15 @@ from collections.abc import Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import LONG_POLL, LONG_POLL_HEDGE
+from kvorum.base.overrides import override
 from kvorum.client.arguments import V
 from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import Lifecycle
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.ops.requests import Request
 from kvorum.client.runtime.call_deadline import CallDeadline
-from kvorum.durations import LONG_POLL, LONG_POLL_HEDGE
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadRequest,
@@ -27,7 +28,6 @@ from kvorum.errors import (
 )
 from kvorum.model.table_options import TableOptions
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.interface import Runtime

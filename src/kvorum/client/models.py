@@ -14,10 +14,10 @@ from typing import Any, Final, get_origin
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import JSON, Codec
 from kvorum.client.model_comparison import first_difference
 from kvorum.errors import BadRequest
-from kvorum.overrides import override
 
 # The first version that can read a field by its name even if the field has an alias.
 PYDANTIC_VERSION_MIN: Final = (2, 11)

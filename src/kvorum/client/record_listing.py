@@ -17,16 +17,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.backoff import FIRST_PAUSE_US, Backoff
+from kvorum.base.backoff import FIRST_PAUSE_US, Backoff
+from kvorum.base.durations import SLOW_REQUEST_HEDGE
+from kvorum.base.overrides import override
 from kvorum.client.arguments import BYTES, Codec, Key, quorum
 from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Get, Request, decode_found, make_get
 from kvorum.client.results import Found
-from kvorum.durations import SLOW_REQUEST_HEDGE
 from kvorum.errors import KvorumError, QuorumNotMet, Throttled
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.overrides import override
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
 from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.messages.base import ClientAnswer

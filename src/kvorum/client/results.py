@@ -10,6 +10,8 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, cast
 
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import to_base64url
 from kvorum.client.arguments import BYTES, Codec, V
 from kvorum.client.arguments import Context as Context
 from kvorum.client.arguments import Items as Items
@@ -24,8 +26,6 @@ from kvorum.model.quorum import DurabilityName as DurabilityName
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import unpack_field
 from kvorum.model.records.record import Value, data_of
-from kvorum.overrides import override
-from kvorum.text_encoding import to_base64url
 from kvorum.wire.client_frames import FALLBACK_READ, FOUND, MAY_MISS, RESOLUTION_SHIFT
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

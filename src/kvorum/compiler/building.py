@@ -17,10 +17,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from kvorum.base.libraries import DIRECTORY
+from kvorum.base.operating_system import INSTALL_COMPILER, require_posix, usable_cores
 from kvorum.compiler.modules import MYPY_VERSION
 from kvorum.errors import CommandFailed
-from kvorum.libraries import DIRECTORY
-from kvorum.operating_system import INSTALL_COMPILER, require_posix, usable_cores
 
 ERROR_LINES_MAX: Final = 60
 

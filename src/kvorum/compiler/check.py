@@ -7,8 +7,8 @@ copy of the package.
 import sys
 from importlib import import_module
 
+from kvorum.base.libraries import ACTIVE, SUFFIX
 from kvorum.compiler.modules import compiled_modules
-from kvorum.libraries import ACTIVE, SUFFIX
 from kvorum.testing import Cluster
 
 

@@ -18,10 +18,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from kvorum.base.libraries import DIRECTORY, MANIFEST, checksum, parse_manifest
+from kvorum.base.operating_system import lock_file, sync_directory, sync_file
 from kvorum.compiler.building import Progress, built_libraries
 from kvorum.errors import CommandFailed, InUse
-from kvorum.libraries import DIRECTORY, MANIFEST, checksum, parse_manifest
-from kvorum.operating_system import lock_file, sync_directory, sync_file
 
 
 def compile_installation(package: Path, progress: Progress, jobs: int | None = None) -> None:

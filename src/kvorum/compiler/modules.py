@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from kvorum.libraries import checksum
+from kvorum.base.libraries import checksum
 
 # The generated code differs between versions of mypyc, and only this version is tested.
 MYPY_VERSION: Final = "2.4.1"
@@ -19,7 +19,7 @@ MYPY_VERSION: Final = "2.4.1"
 # - Long loops in worker threads must stay out, because compiled loops hold the GIL and so stall the
 #   event loop.
 COMPILED: Final = {
-    "": "counters durations fault_points thresholds",
+    "base": "counters durations fault_points thresholds",
     "client/core": "connection_pool key_order late_responses node_connection own_writes"
     " pending_requests repeat_budget retry_policy routing send_window session slow_nodes transfers"
     " upload_meter",

@@ -21,8 +21,8 @@ from typing import Any, Final
 from mypyc.build import mypycify
 from setuptools.errors import CCompilerError, CompileError
 
+from kvorum.base.libraries import DIRECTORY, MANIFEST, SHARED_LIBRARY, SUFFIX, BuildManifest
 from kvorum.compiler.modules import compiled_modules, source_checksums
-from kvorum.libraries import DIRECTORY, MANIFEST, SHARED_LIBRARY, SUFFIX, BuildManifest
 
 PACKAGE: Final = Path("kvorum")
 GENERATED: Final = Path("c")

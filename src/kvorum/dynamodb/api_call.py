@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.audit import logged_parameters
 from kvorum.dynamodb.errors import Failure, RateLimited
@@ -18,7 +19,6 @@ from kvorum.dynamodb.node_call import NodeCall
 from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, Steps
 from kvorum.dynamodb.throttling import throttled
 from kvorum.model.users import MONITOR, AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.connections.audit import AuditedChange
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.request_handlers import RequiredRight

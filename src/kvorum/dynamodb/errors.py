@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 CONFLICT: Final = "TransactionConflictException"
 THROTTLED: Final = "ThrottlingException"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.leader_functions import register_functions
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.store.index_maintenance import ITEM_END
@@ -24,7 +25,6 @@ from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.table_options import FIXED_FOR_ATOMIC
 from kvorum.model.tables import TableSettings, is_dynamodb_storage, options_of
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.replicas.due_index import CONFIRM, RELEASE, UNLOCK, DueRow

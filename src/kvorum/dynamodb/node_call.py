@@ -11,7 +11,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from xxhash import xxh3_128_digest
 
-from kvorum.durations import PEER_WAIT, WAITING_RETRY
+from kvorum.base.durations import PEER_WAIT, WAITING_RETRY
+from kvorum.base.overrides import override
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.node_responses import context_of, failure_for_code, value_of
 from kvorum.dynamodb.runtime import ApiClient, ApiRuntime, Steps
@@ -20,7 +21,6 @@ from kvorum.errors import OVERLOADED, UNKNOWN_TABLE
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.rate_limits import WORK
 from kvorum.model.users import AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.tables.rate_limiter import keys_in, table_in

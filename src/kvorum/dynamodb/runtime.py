@@ -11,8 +11,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 from mypy_extensions import mypyc_attr, trait
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.errors import Failure
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.node import Node
 

@@ -7,7 +7,7 @@ new, although the cluster may have applied the retries and already forgotten the
 
 from typing import Final
 
-from kvorum.durations import FREEZE_BACKLOG
+from kvorum.base.durations import FREEZE_BACKLOG
 from kvorum.dynamodb.runtime import ApiRuntime
 
 TICK_SECONDS: Final = 1.0

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.counters import DynamoCounts
+from kvorum.base.counters import DynamoCounts
+from kvorum.base.overrides import override
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.node_call import LARGE_WORK_BYTES
@@ -20,7 +21,6 @@ from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access
 from kvorum.protocol.tenants import user_tenant
 

@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 from time import perf_counter
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.runtime import ApiRuntime
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.server.net.connection import Connection
 from kvorum.server.node_driver import NodeDriver

@@ -8,9 +8,10 @@ import socket
 from collections.abc import Sequence
 from typing import Final, Self
 
+from kvorum.base.config import NodeConfig
+from kvorum.base.counters import DynamoCounts
+from kvorum.base.overrides import override
 from kvorum.client.net.addresses import Address
-from kvorum.config import NodeConfig
-from kvorum.counters import DynamoCounts
 from kvorum.dynamodb.api_call import Operation
 from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.errors import Failure
@@ -26,7 +27,6 @@ from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
-from kvorum.overrides import override
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 

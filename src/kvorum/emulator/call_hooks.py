@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.hooks import Hooks, PageView
 from kvorum.dynamodb.runtime import Steps
@@ -10,7 +11,6 @@ from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.emulator.item_order import ItemOrders, Order, OrderedPage, PageRead
 from kvorum.emulator.strict.mode import StrictCall
 from kvorum.emulator.undo_log import UndoLog
-from kvorum.overrides import override
 
 
 class CallHooks(Hooks):

@@ -13,6 +13,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.hooks import PageView
 from kvorum.dynamodb.items.pagination import position_in
 from kvorum.dynamodb.leader_functions import json_of
@@ -23,7 +24,6 @@ from kvorum.dynamodb.schema.request_types import Page, Scan
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import ATTRIBUTE_END, escaped, index_entry_key
 from kvorum.dynamodb.store.table_scan import ring_segment_start
-from kvorum.overrides import override
 from kvorum.protocol.node import Node
 
 SORTED_ITEMS_MAX: Final = 1000

@@ -3,8 +3,9 @@
 import asyncio
 from typing import Final
 
-from kvorum.config import NodeConfig
-from kvorum.counters import DynamoCounts
+from kvorum.base.config import NodeConfig
+from kvorum.base.counters import DynamoCounts
+from kvorum.base.overrides import override
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.routes import SERVICES
 from kvorum.dynamodb.runtime import CallbackClient
@@ -17,7 +18,6 @@ from kvorum.errors import CommandFailed
 from kvorum.http.connection import HttpConnection
 from kvorum.http.exchange import FixedExchange, HttpExchange
 from kvorum.http.headers import Headers
-from kvorum.overrides import override
 from kvorum.server.node_driver import NodeDriver
 
 CONTROL_PREFIX: Final = b"/kvorum/"

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.evaluate.plot import Axis, Panel, draw, low_axis
 from kvorum.evaluate.report import SEED, Section, percent
 from kvorum.features.load.busy_meter import BusyMeter

@@ -16,6 +16,7 @@ from contextlib import closing
 from functools import partial
 from typing import Final, NamedTuple
 
+from kvorum.base.operating_system import resident_memory_bytes, usable_cores
 from kvorum.evaluate.divergent_versions import ROBOT_PAUSES, ROBOTS
 from kvorum.evaluate.idle_cost import Idle, PropagationTimes, measure_idle, measure_propagation
 from kvorum.evaluate.partitioning_strategies import efficiency
@@ -27,7 +28,6 @@ from kvorum.evaluate.workload import (
     SimulatedUser,
     WorkloadStats,
 )
-from kvorum.operating_system import resident_memory_bytes, usable_cores
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.worker_pool import run_in_workers
 

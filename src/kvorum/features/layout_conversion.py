@@ -20,8 +20,9 @@ affect a conversion.
 from collections.abc import Mapping
 from typing import Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.errors import BadRequest, Overloaded
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.disk_space import Write
@@ -32,7 +33,6 @@ from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.identity import FORMAT_WITH_LAYOUT
 from kvorum.storage.layout import STEP_BYTES, ConversionStep
 from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT, Layout
-from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.layout import LayoutChange, LayoutChangeAccepted

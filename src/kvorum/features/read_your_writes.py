@@ -21,11 +21,11 @@ read.
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum.backoff import doubled_pause_us
+from kvorum.base.backoff import doubled_pause_us
+from kvorum.base.overrides import override
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadContext, Overloaded, QuorumNotMet, error_of
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
 from kvorum.model.request_settings import RequestSettings
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, refused
 from kvorum.protocol.feature import Feature

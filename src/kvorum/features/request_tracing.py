@@ -15,11 +15,11 @@ The names of the events are part of the JSON output of ``kvorum trace``, and mus
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature

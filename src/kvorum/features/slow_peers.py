@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from statistics import median_high
 from typing import Final
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.wire.batch_client import Link

@@ -14,9 +14,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from kvorum.durations import LONG_POLL, QUIET_PERIOD
+from kvorum.base.durations import LONG_POLL, QUIET_PERIOD
+from kvorum.base.overrides import override
 from kvorum.model.tables import TableSettings
-from kvorum.overrides import override
 from kvorum.protocol.actions import READ, SYNC, WRITE
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel

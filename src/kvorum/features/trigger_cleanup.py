@@ -9,13 +9,13 @@ before they notice the drop. Clocks play no part, and a restore moves the state 
 
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import is_damaged, record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.model.trigger_state import STATE_TABLES, state_key
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.requests.call_limit import CallLimit
 from kvorum.wire.messages import Message
 

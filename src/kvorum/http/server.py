@@ -16,8 +16,8 @@ from typing import ClassVar, Final, TypeVar, cast
 
 import structlog
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.net.addresses import Address
-from kvorum.config import NodeConfig
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpExchange, HttpResponse

@@ -11,9 +11,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from kvorum.base.config import MEANINGS
 from kvorum.cli.node.settings import read_config
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
-from kvorum.config import MEANINGS
 from kvorum.errors import SettingsInvalid
 from kvorum.kubernetes.api import Api, Object, annotations_of, version_of
 from kvorum.kubernetes.founding import STARTED_CLUSTER

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from librt.strings import read_i64_le
 from mypy_extensions import i64
 
-from kvorum.counters import TableCounts
+from kvorum.base.counters import TableCounts
 
 if TYPE_CHECKING:
     from kvorum.model.tables import TableSettings

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypedDict, get_args, get_t
 
 import msgspec
 
-from kvorum.config import RECORD_BYTES
+from kvorum.base.config import RECORD_BYTES
 from kvorum.model.quorum import DurabilityName, ResolutionName
 
 MAX_SIBLINGS: Final = 100

@@ -23,7 +23,7 @@ only the completion of a join can relieve a saturated cluster.
 
 from typing import Final, NamedTuple
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.wire.messages import Bottleneck
 
 FULL_SHARE: Final = 1_000

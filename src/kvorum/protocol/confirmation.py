@@ -20,7 +20,7 @@ Tables and users   A full exchange with most machines      Logins and changes wa
 from collections.abc import Callable, Container
 from typing import Final
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.ring import Ring

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.disk_sharing import DiskSharing
 from kvorum.protocol.environment import Environment

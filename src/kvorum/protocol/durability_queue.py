@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from mypy_extensions import trait
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.store import Store
 
 

@@ -21,9 +21,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.counters import BUCKETS, BUCKETS_END, Counters, OperationCounts, TableCounts, bucket_of
+from kvorum.base.counters import (
+    BUCKETS,
+    BUCKETS_END,
+    Counters,
+    OperationCounts,
+    TableCounts,
+    bucket_of,
+)
+from kvorum.base.fault_points import NO_FAULTS, Faults
 from kvorum.errors import FAILURES, Refused, code_of
-from kvorum.fault_points import NO_FAULTS, Faults
 from kvorum.model.cluster.topology import Member
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
 from kvorum.model.request_settings import RequestSettings
@@ -36,7 +43,7 @@ from kvorum.wire.progress import PeerProgress
 if TYPE_CHECKING:
     from random import Random
 
-    from kvorum.config import NodeConfig
+    from kvorum.base.config import NodeConfig
 
 # Maximum number of latency samples kept until the background scheduler reads them.
 LATENCIES_KEPT: Final = 2048

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.base.overrides import override
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.tables import TableSettings
 from kvorum.model.wrong_leaf import WrongLeaf
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.prefetch import Wait

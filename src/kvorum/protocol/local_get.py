@@ -4,9 +4,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from kvorum.base.overrides import override
 from kvorum.errors import QuorumNotMet, Refused, error_of
 from kvorum.model.records.record import Value, value_end
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.wire.client_frames import (

@@ -14,7 +14,7 @@ the client always resends it, and its caller sees only the outcome of that attem
 
 from typing import Final
 
-from kvorum.counters import OperationCounts
+from kvorum.base.counters import OperationCounts
 from kvorum.errors import (
     BAD_CONTEXT,
     CONFLICT,

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.timers import Timer, Timers
 from kvorum.wire.messages import Message

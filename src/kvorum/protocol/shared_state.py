@@ -6,7 +6,7 @@ It refers to no component. A component that needs another one takes it as a cons
 from collections.abc import Callable
 from typing import TypeVar
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.member_status import MemberStatusTable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
 from kvorum.protocol.environment import Environment
 
 # The pause before a node retries an operation that has failed for a temporary reason. It is also

@@ -11,8 +11,9 @@ from typing import Final, Self
 
 import msgspec
 
+from kvorum.base.config import NodeConfig
+from kvorum.base.overrides import override
 from kvorum.client.net.addresses import Address
-from kvorum.config import NodeConfig
 from kvorum.http.basic_auth import admit, raise_if_refused
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
@@ -23,7 +24,6 @@ from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.rate_limits import LIMITS, USER_LIMITS
 from kvorum.model.tables import TableSettings
-from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.protocol.requests.call_limit import CallLimit
 from kvorum.rest.change_stream import reconnect_response

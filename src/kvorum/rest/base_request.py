@@ -3,10 +3,10 @@
 from abc import abstractmethod
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.http.headers import accepts_gzip
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.rest.responses import answer_failure, answer_problem, problem_code

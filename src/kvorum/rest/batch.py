@@ -10,6 +10,8 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import to_base64url
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.http.basic_auth import check, raise_if_refused
@@ -20,7 +22,6 @@ from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import USER_LIMITS
 from kvorum.model.users import AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.rest.base_request import AdmittedRequest
@@ -51,7 +52,6 @@ from kvorum.rest.responses import (
     time_text,
 )
 from kvorum.rest.url_parsing import RequestHead, parse_options
-from kvorum.text_encoding import to_base64url
 from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH, get_frame
 from kvorum.wire.framing import GET_OK, LENGTH_BYTES, PUT_OK, UNKNOWN
 

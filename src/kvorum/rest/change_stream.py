@@ -29,6 +29,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from kvorum.base.overrides import override
 from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET, THROTTLED, QuorumNotMet
 from kvorum.features.table_activity import WAKE_INTERVAL_US
@@ -42,7 +43,6 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
-from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest, StreamedRequest
 from kvorum.rest.checkpoints import Checkpoint, IssuedId, position_of
 from kvorum.rest.event_ids import EventId, parse_event_id

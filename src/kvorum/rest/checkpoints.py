@@ -15,9 +15,9 @@ from hashlib import blake2b
 from operator import add, sub
 from typing import Final, NamedTuple
 
+from kvorum.base.overrides import override
 from kvorum.client.ops.requests import decode_failure, decode_found
 from kvorum.errors import QuorumNotMet
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.rest.event_ids import (
     CHECKPOINT_KEY_BYTES,

@@ -4,6 +4,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.client.api.crdt_types import map_change, set_change
 from kvorum.client.arguments import JSON
 from kvorum.errors import KvorumError
@@ -11,7 +12,6 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import require_json
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, REMOVE_EQUAL_JSON, with_option
-from kvorum.overrides import override
 from kvorum.rest.keys import KeyPut
 from kvorum.rest.request_schemas import decode_body
 from kvorum.rest.url_parsing import RequestHead

@@ -18,8 +18,8 @@ refers to a **checkpoint**, which is a position that the cluster stores (``check
 import zlib
 from typing import Final, NamedTuple
 
+from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.model.key_hashing import TABLE_ID_BYTES
-from kvorum.text_encoding import from_base64url, to_base64url
 
 # By default, nginx and Apache accept 8 kB in the URL and in each header, and HAProxy accepts 15 kB
 # in all. A page that has continued at an id in the URL reconnects with a second id in a header.

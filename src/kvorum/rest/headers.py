@@ -9,12 +9,12 @@ have forgotten.
 from binascii import unhexlify
 from typing import Final, NamedTuple
 
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import from_base64url
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import ETAG_ENCODING_SUFFIX, Headers, is_plain
 from kvorum.model.records.causal_context import ABSENT, CHECKSUM_BYTES, HEAD_BYTES
 from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
-from kvorum.overrides import override
-from kvorum.text_encoding import from_base64url
 
 # Headers that may occur at most once in a request.
 SINGLE_HEADERS: Final = (

@@ -10,17 +10,17 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.client.ops.requests import decode_failure
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import GZIP_LEVEL
 from kvorum.http.query_string import int_parameter, parse_query
-from kvorum.overrides import override
 from kvorum.rest.base_request import StreamedRequest
 from kvorum.rest.listing_sources import PARAMETERS, rows_of
 from kvorum.rest.response_schemas import Ending, Problem, Row, problem_document
 from kvorum.rest.responses import problem_code
 from kvorum.rest.url_parsing import RequestHead
-from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, Message

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.errors import QuorumNotMet
 from kvorum.features.ranges.range_read import PAGE_ROWS_MAX
 from kvorum.http.errors import HttpProblem
@@ -17,7 +18,6 @@ from kvorum.http.openapi_schemas import bytes_document
 from kvorum.http.query_string import int_parameter
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.table_options import QUORUM_MAX
-from kvorum.overrides import override
 from kvorum.rest.batch import fill_get_outcome
 from kvorum.rest.response_schemas import Row
 from kvorum.rest.responses import NodeNames

@@ -5,12 +5,12 @@ header, it waits until the key has a value. The key is read once, and again when
 token (``mark``) changes. See ``features/ranges/watch.py``.
 """
 
+from kvorum.base.overrides import override
 from kvorum.errors import code_of
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import etag_matches
 from kvorum.model.users import AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.keys import KeyGet
 from kvorum.rest.responses import answer_problem

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from kvorum.base.text_encoding import as_utf8
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import is_plain
 from kvorum.http.openapi_schemas import Bytes, documented
@@ -27,7 +28,6 @@ from kvorum.rest.url_parsing import (
     TOUCH_OPTIONS,
     Options,
 )
-from kvorum.text_encoding import as_utf8
 
 BATCH_REQUESTS_MAX: Final = 1000
 KEY_BYTES_MAX: Final = 0xFFFF

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_128_digest
 
+from kvorum.base.text_encoding import to_base64url
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.arguments import BYTES
 from kvorum.client.ops.requests import decode_conflict, decode_failure, decode_found
@@ -32,7 +33,6 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import TOMBSTONE, VALUE_HEAD_BYTES
 from kvorum.rest import response_schemas
 from kvorum.rest.response_schemas import KINDS, Siblings, problem_body
-from kvorum.text_encoding import to_base64url
 from kvorum.wire.client_frames import (
     ACK_BYTES,
     FALLBACK_READ,

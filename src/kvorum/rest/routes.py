@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from kvorum import __version__
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.http.errors import RETRY_AFTER_SECONDS, HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange
 from kvorum.http.openapi_schemas import (

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.client.inspection_results import describe_tables
 from kvorum.errors import BAD_REQUEST
 from kvorum.http.errors import HttpProblem
@@ -15,7 +16,6 @@ from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.query_string import parse_query
 from kvorum.model.table_options import FIXED_AT_CREATION
-from kvorum.overrides import override
 from kvorum.protocol.connections.audit import AuditedChange, arguments_of
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.rest.base_request import NodeRequest

@@ -17,7 +17,7 @@ from typing import Final, NoReturn, Protocol
 
 import structlog
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.lost_regions import is_newer
 from kvorum.model.cluster.topology import (

@@ -14,13 +14,13 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.operating_system import free_disk_bytes, resident_memory_bytes
+from kvorum.base.overrides import override
 from kvorum.errors import without_secrets
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member
-from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
-from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit_log import AUDITED, CHANGES, DROPPED_REPORT_SECONDS, AuditFile
 from kvorum.server.logging_setup import log_traceback, redact

@@ -19,11 +19,11 @@ from typing import Any, Final, TextIO, cast
 import structlog
 from structlog.typing import EventDict, ExcInfo, Processor, WrappedLogger
 
+from kvorum.base.operating_system import path_of_descriptor
+from kvorum.base.overrides import override
+from kvorum.base.terminal_text import escaped, escaped_traceback
 from kvorum.errors import without_secrets
-from kvorum.operating_system import path_of_descriptor
-from kvorum.overrides import override
 from kvorum.server.member_names import replace_ids_with_names
-from kvorum.terminal_text import escaped, escaped_traceback
 
 STANDARD_OUTPUT: Final = 1  # File descriptor numbers.
 STANDARD_ERROR: Final = 2

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from time import monotonic_ns
 from typing import TYPE_CHECKING
 
-from kvorum.counters import OperationCounts, bucket_of
+from kvorum.base.counters import OperationCounts, bucket_of
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.node import Node
 from kvorum.server.condition_waits import ConditionWaits
@@ -59,7 +59,7 @@ class NodeDriver:
         # The number of damaged records that have been reported in the log so far.
         self._quarantines = 0
         self._refused_writes = RefusedWrites()
-        # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
+        # Histogram of event loop lag (how late timers fire), with the buckets of base/counters.py.
         self.lags = OperationCounts().durations
         self._stalls = StallReporter(node)
         self._ended_at = node.env.now  # When the last iteration ended.

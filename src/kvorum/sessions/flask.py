@@ -22,10 +22,10 @@ from flask.json.tag import TaggedJSONSerializer
 from flask.sessions import SecureCookieSession, SessionInterface, SessionMixin
 
 import kvorum
+from kvorum.base.overrides import override
 from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, BadRequest, KvorumError
-from kvorum.overrides import override
 from kvorum.sessions import LOGIN_COOKIE_SUFFIX, Saved, SessionTable, is_valid_key
 
 _tagged: Final = TaggedJSONSerializer()  # Supports the same types as Flask's own sessions.

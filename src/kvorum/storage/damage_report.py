@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.durations import DAY_SECONDS
+from kvorum.base.durations import DAY_SECONDS
 from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.identity import DirectoryDamaged

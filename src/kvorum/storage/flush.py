@@ -11,6 +11,7 @@ from itertools import chain, filterfalse, pairwise
 from struct import Struct
 from typing import Final
 
+from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_FLUSHED, SPACE_GENERATIONS, SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import Engine, Ranges
@@ -23,7 +24,6 @@ from kvorum.storage.write_buffer import (
     add_checksum,
     strip_checksum,
 )
-from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 
 CHUNK_BYTES: Final = 1 << 20
 _BEYOND_GENERATIONS: Final = SPACE_GENERATIONS + b"\xff" * 3

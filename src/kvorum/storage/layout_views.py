@@ -10,7 +10,7 @@ from bisect import bisect_left
 from enum import Enum
 from typing import Final
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.engine import Engine, Ranges, Rows
 from kvorum.storage.key_ranges import are_within, is_cut_short, limited, parts_outside
 from kvorum.storage.leaf_tables import LeafTables

@@ -28,7 +28,7 @@ from zlib import crc32
 
 from librt.strings import BytesWriter, write_i64_le
 
-from kvorum.fault_points import NO_FAULTS, Faults
+from kvorum.base.fault_points import NO_FAULTS, Faults
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem, LogFile
 from kvorum.storage.synced_position import SyncedPosition, write_synced_position

@@ -14,9 +14,9 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.thresholds import RETAINED_WAL_BYTES
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.wal_replay import segment_name, segment_number
-from kvorum.thresholds import RETAINED_WAL_BYTES
 
 # Segments are kept only while the disk has this much free space. Waiting for a write to fail would
 # not be enough, because some engines refuse writes for a while after that.

@@ -38,9 +38,10 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import FLUSH_BYTES, OVERLAY_BYTES_MAX, QUARANTINE_MAX
 from kvorum.model.key_hashing import TABLE_ID_BYTES, is_in_record_space, table_id_of
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_HINTS, SPACE_RECORDS
-from kvorum.overrides import override
 from kvorum.storage.engine import (
     SCAN_BYTES,
     Commit,
@@ -63,7 +64,6 @@ from kvorum.storage.scan_window import Scan
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
 from kvorum.storage.wal_replay import DELETE, DROP, DROP_TABLE_RANGE, PUT
-from kvorum.thresholds import FLUSH_BYTES, OVERLAY_BYTES_MAX, QUARANTINE_MAX
 
 # A memtable value which means that the key was deleted. It hides any older value in the frozen
 # memtable or the engine.

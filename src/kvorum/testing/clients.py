@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from threading import Event
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import is_connection_url
@@ -15,7 +16,6 @@ from kvorum.client.runtime.options import ClientOptions
 from kvorum.client.runtime.turns import Signal
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
-from kvorum.overrides import override
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from kvorum.backoff import FIRST_PAUSE_US, Backoff
+from kvorum.base.backoff import FIRST_PAUSE_US, Backoff
+from kvorum.base.terminal_text import escaped_line
 from kvorum.errors import Later, LockLost, TriggerFailed
-from kvorum.terminal_text import escaped_line
 from kvorum.triggers.dead_letters import DeadLetter
 from kvorum.triggers.event import Event, RecordKey
 from kvorum.triggers.log import logger

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from kvorum.terminal_text import escaped_line
+from kvorum.base.terminal_text import escaped_line
 
 
 def _escape_message(record: logging.LogRecord) -> bool:

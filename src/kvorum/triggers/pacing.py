@@ -4,7 +4,7 @@ from collections.abc import Callable
 from threading import Event
 from typing import TypeVar
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
 from kvorum.client.sync_client import Client
 from kvorum.client.telemetry.untraced import untraced
 from kvorum.errors import TRANSIENT_ERRORS

@@ -37,7 +37,7 @@ from typing import Final
 from librt.strings import BytesWriter, read_i32_le, write_i32_le, write_i64_le
 from mypy_extensions import i64, mypyc_attr
 
-from kvorum.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
+from kvorum.base.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
 from kvorum.model.binary import Unpack, u32, u64
 from kvorum.model.latency_estimator import TIMEOUT_MAX_US, IntervalMean, LatencyEstimator
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES

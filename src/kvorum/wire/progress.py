@@ -11,7 +11,7 @@ Between nodes, **a timeout is a period without progress, under one overall limit
 
 from typing import Final
 
-from kvorum.durations import TRANSFER_PAUSE
+from kvorum.base.durations import TRANSFER_PAUSE
 
 REPORT_INTERVAL_US: Final = 20_000
 # Fewer pieces are no evidence of a slow link, because the sender may just have been interrupted.

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.operating_system import copies_on_write, file_system_type
 from kvorum.errors import Overloaded
-from kvorum.operating_system import copies_on_write, file_system_type
 from kvorum.server.disk import ballast, datadir
 from tests.support.command_line import kvorum
 from tests.support.members import some_topology

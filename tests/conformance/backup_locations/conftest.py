@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from kvorum.backoff import Backoff
 from kvorum.backup.stores import leases
 from kvorum.backup.stores.key import create_key
+from kvorum.base.backoff import Backoff
 from kvorum.cli.data.backup_location import open_location
 from kvorum.testing import Cluster
 from tests.support.cluster_time import set_cluster_time
@@ -27,7 +27,7 @@ def s3():
 @pytest.fixture
 def bucket(s3, monkeypatch):
     """The URL of a prefix in a new bucket."""
-    monkeypatch.setattr("kvorum.retry.Backoff", partial(Backoff, first_us=1_000))
+    monkeypatch.setattr("kvorum.base.retry.Backoff", partial(Backoff, first_us=1_000))
     monkeypatch.setattr(leases, "RENEW_SECONDS", 0.5)
     return s3.new_bucket(monkeypatch)
 

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from kvorum.base.thresholds import DEAD_RANGE_RECORDS
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.features.atomic import replica_reads
 from kvorum.features.atomic.raft.log import RaftLog
@@ -16,7 +17,6 @@ from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork,
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.workloads.dynamodb import DynamoWorkload
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
-from kvorum.thresholds import DEAD_RANGE_RECORDS
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_ranges
 from tests.support.seeds import assert_seeds_pass

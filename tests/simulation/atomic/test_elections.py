@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from kvorum import KvorumError
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.protocol.actions import LEAD
 from kvorum.protocol.health.conditions import Condition
 from kvorum.simulator.faults.membership_changes import add_member

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.thresholds import RAFT_LOG_BYTES
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft import follower
@@ -19,7 +20,6 @@ from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.rebalancing.next_topology import Planner
 from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
-from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from tests.simulation.membership.test_rebalancing import Mover, planner_disabled
 from tests.simulation.mistakes.core import Mistake, Patch

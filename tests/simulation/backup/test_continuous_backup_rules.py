@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from kvorum.backup.continuous import jobs, service
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.restore_points import ITEM_TABLES, Key

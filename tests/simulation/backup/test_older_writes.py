@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum.backup.create import make_backup
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.protocol.health import older_writes
 from kvorum.protocol.health.older_writes import OlderWrites

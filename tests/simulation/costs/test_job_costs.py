@@ -14,13 +14,13 @@ from typing import Final
 
 import pytest
 
+from kvorum.base.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND, POSITIONS_MAX
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.replicas import table_stats
 from kvorum.protocol.replicas.due_work import DueWork
 from kvorum.protocol.replicas.read_checks import ReadChecks
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
-from kvorum.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND, POSITIONS_MAX
 from tests.support.command_line import connect_commands_to, kvorum
 from tests.support.job_costs import KEYS, VALUES, Scale, Scenario, count_costs
 

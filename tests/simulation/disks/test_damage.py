@@ -7,6 +7,7 @@ import pytest
 
 from kvorum.admin.restart_check import check_restart
 from kvorum.admin.status import faults_of
+from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND, lowered
 from kvorum.errors import ChangesLost, Conflict, KvorumError
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft import cross_checks
@@ -22,7 +23,6 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.simulator.runtime import machine as machines
 from kvorum.storage.wal_replay import segment_name, segment_number
 from kvorum.testing import Cluster
-from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, lowered
 from kvorum.wire.client_frames import LEADER_SCAN, get_frame
 from kvorum.wire.messages import DamageStatus
 from kvorum.wire.scan_result import decode_scan_result

@@ -9,8 +9,9 @@ import pytest
 
 from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.restart_check import temporary_obstacles
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import lowered
 from kvorum.cli.cluster import convert_layout
-from kvorum.config import NodeConfig
 from kvorum.errors import Overloaded
 from kvorum.protocol.disk_space import DiskSpace
 from kvorum.simulator.checks.disk_space import FULL, PAUSED
@@ -22,7 +23,6 @@ from kvorum.simulator.runtime.machine import ConversionPace
 from kvorum.storage import space as meters
 from kvorum.storage.space import SpaceMeter
 from kvorum.testing import Cluster, cluster
-from kvorum.thresholds import lowered
 from tests.support.command_line import connect_commands_to, kvorum
 from tests.support.mentions import assert_mentions
 

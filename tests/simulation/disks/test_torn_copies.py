@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS, lowered
 from kvorum.simulator.runtime import machine as machines
 from kvorum.testing import Cluster
-from kvorum.thresholds import FLUSH_CHUNK_RECORDS, lowered
 from tests.simulation.disks.test_damage import Damaged
 
 KEYS = [f"user-{number}" for number in range(40)]

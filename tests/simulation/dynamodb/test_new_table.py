@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
+from kvorum.base.durations import PEER_WAIT
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.durations import PEER_WAIT
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.blocking_client import BlockingClient
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import DESCRIPTION_CACHE
+from kvorum.base.durations import DESCRIPTION_CACHE
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.store import catalog
 from kvorum.model.dynamodb_names import CATALOG_TABLE

@@ -15,7 +15,7 @@ from typing import Final
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
 from kvorum.protocol.background_share import WINDOW_MAX_US, WINDOW_US

@@ -4,9 +4,9 @@ from itertools import count
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import make_put
-from kvorum.config import NodeConfig
 from kvorum.features.load import busy_meter, key_sampler
 from kvorum.features.load.feature import LoadMonitor
 from kvorum.model.quorum import Durability

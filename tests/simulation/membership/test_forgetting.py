@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing import disk_losses, forgetting
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.simulator.plans.generate_forgetting import TABLES, draw_forgetting

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import kvorum
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.rebalancing import transitions
 from kvorum.model.cluster.topology import Topology

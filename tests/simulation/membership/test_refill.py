@@ -5,6 +5,7 @@ from typing import Final
 
 import pytest
 
+from kvorum.base.thresholds import BULK_RECORDS_MIN
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.quorum import Durability
 from kvorum.model.records.record import supersedes
@@ -15,7 +16,6 @@ from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.thresholds import BULK_RECORDS_MIN
 from tests.support.seeds import assert_seeds_pass
 
 RECORDS: Final = 300

@@ -8,7 +8,7 @@ import pytest
 from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.restart_check import temporary_obstacles
 from kvorum.admin.status import problems_of
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import read_plan

@@ -3,7 +3,7 @@
 ``tests/simulation/simulator/test_checkers.py`` runs them.
 """
 
-from kvorum.durations import PEER_WAIT, WAITING_RETRY
+from kvorum.base.durations import PEER_WAIT, WAITING_RETRY
 from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.protocol.connections.peer_connector import Connector
 from kvorum.protocol.requests import forward

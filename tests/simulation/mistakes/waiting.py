@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.backoff import doubled_pause_us
+from kvorum.base.backoff import doubled_pause_us
 from kvorum.client.locks.lease import Lease
 from kvorum.client.locks.lock import Lock
 from kvorum.client.runtime.call_deadline import CallDeadline

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvorum.base.thresholds import EXPIRED_DATA_GRACE_US
 from kvorum.client.ops.requests import Get
 from kvorum.model.records import merge
 from kvorum.model.records.record import (
@@ -21,7 +22,6 @@ from kvorum.model.records.record import (
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import record_store
 from kvorum.protocol.replicas.record_store import RecordStore
-from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.simulation.regions.test_histories import SIX, SPLIT_REGIONS
 from tests.support.scripts import Stage, scenario_failures

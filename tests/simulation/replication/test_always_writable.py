@@ -5,7 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 import kvorum
-from kvorum.durations import PEER_WAIT
+from kvorum.base.durations import PEER_WAIT
 from kvorum.model.quorum import Durability
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan

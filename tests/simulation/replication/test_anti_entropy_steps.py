@@ -5,7 +5,8 @@ from typing import Final
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import BULK_RECORDS_MIN
 from kvorum.model.quorum import Durability
 from kvorum.protocol.anti_entropy.merkle_diff import (
     LEAVES_MAX,
@@ -20,7 +21,6 @@ from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.thresholds import BULK_RECORDS_MIN
 from tests.support.seeds import first_seed
 
 RECORDS: Final = 300

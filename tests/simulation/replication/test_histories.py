@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvorum.base.thresholds import REAP_KEYS_MAX
 from kvorum.features.tombstones.reap_rounds import ReapRound, ReapRounds
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
@@ -20,7 +21,6 @@ from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.write_buffer import WriteBuffer
-from kvorum.thresholds import REAP_KEYS_MAX
 from kvorum.wire.messages.reaping import GenerationQuery, ReapPrepare, ReapPrepareResponse
 from tests.simulation.mistakes.core import (
     Mistake,

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.thresholds import RECORD_PAGE_BYTES
 from kvorum.client import record_listing
 from kvorum.client.record_listing import PagePlanner
 from kvorum.features.listing import key_scans, record_pages
@@ -22,7 +23,6 @@ from kvorum.simulator.plans.plan import (
     TablePlan,
 )
 from kvorum.simulator.run import run_plan
-from kvorum.thresholds import RECORD_PAGE_BYTES
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed

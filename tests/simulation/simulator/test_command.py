@@ -11,10 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
+from kvorum.base.fault_points import POINTS
 from kvorum.cli.framework.error_handling import INTERRUPTED, OK, REFUSED, USAGE
 from kvorum.cli.main import run
 from kvorum.cli.tools import simulate
-from kvorum.fault_points import POINTS
 from kvorum.simulator import run as simulated
 from tests.simulation.mistakes.core import responds_at_the_first_ack
 from tests.support.waiting import wait_until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.fault_points import POINTS
+from kvorum.base.fault_points import POINTS
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import Result, Run

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import CONSTANTS, THRESHOLDS
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.run import run_plan
-from kvorum.thresholds import CONSTANTS, THRESHOLDS
 
 
 @pytest.mark.long

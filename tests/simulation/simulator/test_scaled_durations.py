@@ -1,13 +1,13 @@
-"""Seeds scale the durations of ``kvorum.durations``, within their order and for one run."""
+"""Seeds scale the durations of ``kvorum.base.durations``, within their order and for one run."""
 
 import json
 from dataclasses import replace
 
 import pytest
 
+from kvorum.base.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
 from kvorum.cli.framework.error_handling import OK, USAGE
 from kvorum.cli.main import run
-from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans import shrink
 from kvorum.simulator.plans.generate_durations import rules_broken_by, with_scaled_durations

@@ -7,7 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 import kvorum
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import KEY_PAGE_BYTES, RECORD_PAGE_BYTES, REPLICA_READ_BYTES
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
 from kvorum.features.listing.gathered_pages import GATHERED_PAGES
 from kvorum.features.listing.key_scans import EXAMINED_MAX
@@ -16,7 +17,6 @@ from kvorum.protocol.hints.eviction import BYTES_PER_QUERY_MAX
 from kvorum.protocol.requests.duplicate_search import MOVED_TIMEOUT_US
 from kvorum.protocol.tables.table_service import TABLES_MAX
 from kvorum.testing import Cluster
-from kvorum.thresholds import KEY_PAGE_BYTES, RECORD_PAGE_BYTES, REPLICA_READ_BYTES
 from kvorum.wire.messages.consumers import CANDIDATES_MAX
 from kvorum.wire.messages.listing import ScannedRange, Standing
 from kvorum.wire.messages.record_pages import ScannedPart

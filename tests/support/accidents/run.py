@@ -7,9 +7,9 @@ from random import Random
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.status import available_members, readable_members
+from kvorum.base.config import NodeConfig
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in
-from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from kvorum.admin.restart_check import temporary_obstacles
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError
 from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.model.records.liveness import is_live

@@ -8,7 +8,7 @@ from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
 
-from kvorum.operating_system import usable_cores
+from kvorum.base.operating_system import usable_cores
 from kvorum.simulator.plans.plan_file import write_plan
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import run_plan

@@ -14,8 +14,8 @@ from kvorum.admin.consumer_status import NO_CONSUMERS, ConsumerState
 from kvorum.admin.metrics import begin_scrape
 from kvorum.admin.metrics_encoder import MetricsEncoder
 from kvorum.admin.server import AdminPort
+from kvorum.base.counters import OperationCounts
 from kvorum.client.net.addresses import Address
-from kvorum.counters import OperationCounts
 from kvorum.server.environment import Event
 from kvorum.server.net.fd_limits import OpenFiles
 from kvorum.server.process import RunningNode

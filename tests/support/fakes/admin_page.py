@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from kvorum.admin.origin_check import SECURITY_HEADERS
 from kvorum.admin.repair_status import TO_DO, WORK
 from kvorum.admin.routes import PAGES, ROUTES
-from kvorum.counters import DURATION_BOUNDS, MEANINGS
+from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
 
 Json = dict[str, Any]
 

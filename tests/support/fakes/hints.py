@@ -1,6 +1,6 @@
 """A fallback node that holds hints, for tests of hinted handoff and eviction."""
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.hints.hint_store import Hints
 from tests.support.fakes.recording import OneNode

@@ -5,7 +5,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.http.connection import HttpConnection
 from kvorum.rest.api import RestApi
 from kvorum.server.condition_waits import ConditionWaits

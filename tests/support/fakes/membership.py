@@ -5,7 +5,7 @@ from itertools import count
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.member_status import MemberState, MemberStatus, MemberStatusTable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.tables import TableSettings

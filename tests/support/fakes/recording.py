@@ -14,9 +14,9 @@ from random import Random
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 from unittest.mock import patch
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.client.results import Found, Stored
-from kvorum.config import NodeConfig
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, Topology, encode_topology

@@ -9,7 +9,7 @@ from typing import cast
 
 from hypothesis import strategies as st
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import check_context, context_of_dots, context_of_record

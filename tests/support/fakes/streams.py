@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Any
 
+from kvorum.base.thresholds import RETENTION_US
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.thresholds import RETENTION_US
 from tests.support.fakes.dynamodb import DynamoNode, table
 
 BOTH = "NEW_AND_OLD_IMAGES"

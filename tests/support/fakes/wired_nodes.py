@@ -8,7 +8,7 @@ tests can distinguish an unresponsive peer from a lost connection.
 from collections.abc import Sequence
 from typing import Any
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.environment import ClientChannel

@@ -13,7 +13,7 @@ from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan

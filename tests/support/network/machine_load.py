@@ -15,7 +15,7 @@ from functools import partial
 from itertools import count
 
 import kvorum
-from kvorum.retry import retry_transient
+from kvorum.base.retry import retry_transient
 from tests.support.processes.traffic import is_over, run_and_report
 
 TABLES = ("default", "seats")

@@ -9,7 +9,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from kvorum.libraries import ACTIVE
+from kvorum.base.libraries import ACTIVE
 from tests.support.soak.journal import Journal
 from tests.support.soak.run import Soak
 

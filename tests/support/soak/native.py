@@ -4,7 +4,7 @@ import os
 from typing import Any
 
 import kvorum
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from tests.support.soak.connections import Connections
 from tests.support.soak.journal import Journal
 from tests.support.soak.workloads import (

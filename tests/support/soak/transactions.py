@@ -12,7 +12,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.simulator.checks.dynamodb_history import DynamoHistory, Log
 from kvorum.simulator.workloads.dynamodb_calls import (
     INDEXED,

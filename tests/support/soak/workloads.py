@@ -12,7 +12,7 @@ from itertools import count
 from random import Random
 from typing import Any, TypeVar
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from tests.support.soak.connections import TEMPORARY_ERRORS, Connections, outcome_of
 from tests.support.soak.expectations import (
     ExpectedCount,

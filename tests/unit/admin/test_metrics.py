@@ -15,7 +15,7 @@ from kvorum.admin.metrics import (
     describe,
     histogram_of,
 )
-from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
+from kvorum.base.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.follow.feature import Consumers
 from kvorum.model.cluster.topology import Topology

@@ -5,7 +5,7 @@ from msgspec import to_builtins
 
 from kvorum.admin.repair_status import ROWS_MAX, TO_DO, WORK, hints_owed, repairs_document
 from kvorum.admin.status import Statuses
-from kvorum.counters import MEANINGS
+from kvorum.base.counters import MEANINGS
 from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import UNEQUAL, PeerStatus, StatusAnswer
 from tests.support.fakes.recording import WALL, OneNode

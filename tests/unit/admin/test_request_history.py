@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 
 from kvorum.admin.request_history import INTERVAL, history_document, percentile
-from kvorum.counters import DURATION_BOUNDS
+from kvorum.base.counters import DURATION_BOUNDS
 from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import Sample
 from tests.support.fakes.recording import WALL, OneNode

@@ -18,6 +18,7 @@ from kvorum.backup.files import MARKER
 from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import Backup, BackupRepository, check_backup, find_backup
 from kvorum.backup.snapshot_cut import SnapshotCut
+from kvorum.base.retry import Retry
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid
 from kvorum.features.backup.reader import BackupReader
@@ -26,7 +27,6 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.retry import Retry
 from kvorum.testing import Cluster, clients
 from tests.support.records import dot, value
 

@@ -13,9 +13,9 @@ from kvorum.backup.files import ALIASES
 from kvorum.backup.index_file import read_checked
 from kvorum.backup.repository import Backup, check_backup, find_backup
 from kvorum.backup.restore import Restore
+from kvorum.base.thresholds import BACKUP_PAGE_ROWS
 from kvorum.protocol.replicas import scanner
 from kvorum.testing import Cluster
-from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.triggers import DeadLetters, run_trigger
 
 

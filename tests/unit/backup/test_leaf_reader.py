@@ -10,12 +10,12 @@ import pytest
 from kvorum.backup import leaf_reader
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import Backup, check_backup
+from kvorum.base.thresholds import BACKUP_PAGE_ROWS
 from kvorum.errors import Overloaded
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.protocol.replicas import scanner
 from kvorum.testing import Cluster
-from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.wire.messages.backup import CopyQuery
 
 # The records of one partition key are in the same leaf, so these leaves have 1 to 6 records.

@@ -17,7 +17,8 @@ from kvorum.backup.data_file import BackupRow
 from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restore
 from kvorum.backup.restore_buffer import RestoreBuffer
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import RESTORE_RUN_RECORDS
 from kvorum.errors import CommandFailed
 from kvorum.features.backup.run_writer import RunWriter
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
@@ -25,7 +26,6 @@ from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.simulator.runtime import machine
 from kvorum.simulator.runtime.process import Process
 from kvorum.testing import Cluster
-from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX
 from tests.support.mentions import assert_mentions
 from tests.unit.backup.test_backups import process_of

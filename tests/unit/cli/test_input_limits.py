@@ -6,7 +6,7 @@ from itertools import repeat
 
 import pytest
 
-from kvorum.bounded_input import CHUNK_BYTES, read_stream
+from kvorum.base.bounded_input import CHUNK_BYTES, read_stream
 from kvorum.cli.importer import readers
 from kvorum.cli.local.dynamodb_seeds import read_seeds
 from kvorum.cli.local.table_files import documents

@@ -5,9 +5,9 @@ import re
 import msgspec
 import pytest
 
+from kvorum.base.config import MEANINGS, NodeConfig
 from kvorum.cli.framework.parser import parameters_of
 from kvorum.cli.framework.registry import NAMES, Command
-from kvorum.config import MEANINGS, NodeConfig
 from scripts.reference import EXAMPLES, FOLDER, cli_page, pages
 
 

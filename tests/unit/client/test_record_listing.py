@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import pytest
 
 import kvorum
+from kvorum.base.thresholds import RECORD_PAGE_BYTES
 from kvorum.cli.data.export import _json_lines, record_line
 from kvorum.client import record_listing
 from kvorum.client.record_listing import HELD_PAGES_MAX, PARALLEL_PAGES, RecordWalk
 from kvorum.client.telemetry.operation_names import operation_name
 from kvorum.features.listing import record_pages
 from kvorum.testing import Cluster
-from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.messages.record_pages import RecordPageQuery
 from tests.support.older_nodes import withdraw_support
 

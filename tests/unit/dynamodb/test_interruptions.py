@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.durations import FREEZE_BACKLOG
+from kvorum.base.durations import FREEZE_BACKLOG
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import transactions

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.features.request_tracing import TRACES_MAX, Tracer
 from kvorum.model.records.stored_record import record_of

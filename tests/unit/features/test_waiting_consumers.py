@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
+from kvorum.base.durations import LONG_POLL, QUIET_PERIOD
 from kvorum.client.changes import make_changes_request
-from kvorum.durations import LONG_POLL, QUIET_PERIOD
 from kvorum.errors import UNKNOWN_TABLE
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.follow.feature import Consumers

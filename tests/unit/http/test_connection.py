@@ -4,7 +4,7 @@ from typing import NoReturn
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.http.connection import LARGE_READ_BYTES, QUEUED_REQUESTS_MAX
 from kvorum.http.exchange import HttpExchange
 from kvorum.http.request_parser import HEADERS_MAX

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import FREEZE_BACKLOG
+from kvorum.base.durations import FREEZE_BACKLOG
 from kvorum.http.liveness_check import POLL_SECONDS, PROBED_STALL_MAX_US, RESET_WAIT_SECONDS
 from tests.support.fakes.http_node import HttpNode, request
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.http.connection import DROPPED_BYTES_MAX, LINGER_MICROSECONDS
 from kvorum.http.server import IDLE_AFTER_US
 from tests.support.fakes.http_node import Client, HttpNode, code_of, request

@@ -4,7 +4,7 @@ from itertools import count, repeat
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
     IDLE_STEP_UNITS_MAX,
     LONG_STEP_US,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.protocol.background_share import (
     FULL_SHARE,
     Control,

@@ -15,11 +15,11 @@ from kvorum.backup.create import make_backup
 from kvorum.backup.record_writer import _run_request
 from kvorum.backup.repository import Backup, backups_in
 from kvorum.backup.restore import Restore
+from kvorum.base.thresholds import RESTORE_RUN_RECORDS, lowered
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.features.registry import FEATURES
 from kvorum.simulator.runtime.process import SimulatedEnvironment
 from kvorum.testing import Cluster
-from kvorum.thresholds import RESTORE_RUN_RECORDS, lowered
 from kvorum.triggers import run_trigger
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery

@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import QUERY_TIMEOUT, UNRESPONSIVE_AFTER
 from kvorum.client.results import Stored
-from kvorum.config import NodeConfig
-from kvorum.durations import QUERY_TIMEOUT, UNRESPONSIVE_AFTER
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.protocol.clock_monitor import LEASE_WAIT_US

@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import make_put
-from kvorum.config import NodeConfig
 from kvorum.errors import (
     BAD_CONTEXT,
     CONFLICT,

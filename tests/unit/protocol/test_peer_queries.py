@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.testing import Cluster
 from kvorum.wire.messages import (

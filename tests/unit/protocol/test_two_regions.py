@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from kvorum.config import NodeConfig
-from kvorum.durations import NEW_REGION_WAIT, REAP_REPORT_WAIT
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import NEW_REGION_WAIT, REAP_REPORT_WAIT
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, successor_of

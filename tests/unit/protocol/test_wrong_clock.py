@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvorum.base.thresholds import lowered
 from kvorum.errors import Overloaded
 from kvorum.testing import Cluster
-from kvorum.thresholds import lowered
 
 KEYS = [b"k%02d" % number for number in range(12)]
 MONTH = 30 * 86_400

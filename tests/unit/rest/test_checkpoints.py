@@ -6,12 +6,12 @@ import zlib
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.errors import QuorumNotMet
 from kvorum.model.key_hashing import MAX_PARTITIONS
 from kvorum.rest import checkpoints
 from kvorum.rest.checkpoints import DAY_US, FAILURE_PAUSE_US, TABLE, Checkpoints, position_of
 from kvorum.rest.event_ids import ID_BYTES_MAX, EventId, pack_numbers, parse_event_id
-from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.messages import Welcome
 from tests.support.fakes.http_node import HttpNode, request
 from tests.support.fakes.recording import OneNode

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.http.errors import HttpProblem
 from kvorum.rest.headers import PutId, decode_context, parse_put_id, stored_content_type
-from kvorum.text_encoding import from_base64url, to_base64url
 
 
 @given(st.binary(min_size=1, max_size=100))

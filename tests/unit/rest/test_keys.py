@@ -6,8 +6,8 @@ from email import message_from_bytes
 
 import pytest
 
-from kvorum.config import NodeConfig
-from kvorum.durations import PEER_WAIT
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import PEER_WAIT
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.rest.headers import PutId

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.rest.response_schemas import KINDS
 from kvorum.rest.routes import openapi
 from kvorum.rest.url_parsing import DELETE_OPTIONS, PUT_OPTIONS, READ_OPTIONS

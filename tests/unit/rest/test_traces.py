@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.features.request_tracing import TRACES_MAX, Tracer
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.fakes.recording import OneNode

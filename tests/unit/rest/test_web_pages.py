@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from tests.support.fakes.http_node import HttpNode, code_of, request
 from tests.support.fakes.secure_node import SecureNode
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.ring import Ring
 from kvorum.server.audit_log import DROPPED_REPORT_SECONDS, AuditFile

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError, SettingsInvalid
 from kvorum.protocol.health.repair import RepairState
 from kvorum.protocol.health.source_check import OldFiles

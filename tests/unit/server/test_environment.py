@@ -5,7 +5,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.server.environment import ServerEnvironment
 from tests.support.members import some_topology

@@ -7,7 +7,7 @@ from typing import Any
 
 from structlog.testing import CapturingLogger
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.server.environment import ServerEnvironment
 from tests.support.members import some_topology
@@ -18,7 +18,7 @@ A, B, C, D = TOPOLOGY.members
 # Logging is configured once per process, so the log is written by a child process.
 LOG_ONE_EVENT = """
 import sys
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.server.environment import ServerEnvironment
 from kvorum.server.logging_setup import configure_logs

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_DISK_PROBE
 from kvorum.protocol.background_scheduler import BackgroundScheduler

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
+from kvorum.base.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
 from kvorum.wire import batch_client as module
 from kvorum.wire.batch_client import (
     HEAD_BYTES,

@@ -3,13 +3,13 @@
 from datetime import timedelta
 from typing import Final
 
-from kvorum.backoff import Backoff
 from kvorum.backup.continuous.coverage import can_improve
 from kvorum.backup.continuous.follower import Poll
 from kvorum.backup.continuous.log_file import Base, BaseId
 from kvorum.backup.continuous.log_reader import StoredLog
 from kvorum.backup.manifest import BackupTable
-from kvorum.durations import DAY_US
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import DAY_US
 
 FAILED_BASE_PAUSE_MAX_US: Final = 3_600_000_000
 LONGEST_PAUSE_IN_GAP_US: Final = 60_000_000

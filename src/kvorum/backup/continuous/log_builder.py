@@ -17,7 +17,7 @@ from kvorum.backup.continuous.log_file import (
     Verdict,
     pack_log_file,
 )
-from kvorum.durations import RESTORE_PRECISION
+from kvorum.base.durations import RESTORE_PRECISION
 
 SPANS_PER_HEADER: Final = 32
 

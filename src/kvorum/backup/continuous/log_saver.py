@@ -6,7 +6,6 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
-from kvorum.backoff import LONGEST_PAUSE_US, Backoff
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import PackedFile
@@ -19,6 +18,7 @@ from kvorum.backup.continuous.spans import latest_second, restorable_seconds
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.files import describe_error, is_full
 from kvorum.backup.service_claim import RestartRequired, ServiceClaim
+from kvorum.base.backoff import LONGEST_PAUSE_US, Backoff
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, InUse
 

@@ -36,8 +36,8 @@ from kvorum.backup.create import NewBackup
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import BackupRepository, Clock, now_in_utc
+from kvorum.base.durations import BACKUP_POLL_TIMEOUT
 from kvorum.client.sync_client import Client
-from kvorum.durations import BACKUP_POLL_TIMEOUT
 from kvorum.errors import SettingsInvalid
 
 # The nodes keep their logs for this long after the last poll, within their size limit.

@@ -9,8 +9,8 @@ from kvorum.backup.stores.bucket_errors import BucketRefused
 from kvorum.backup.stores.leases import BucketLocks
 from kvorum.backup.stores.providers import BucketUrl
 from kvorum.backup.stores.store import Store, StoredFile
+from kvorum.base.overrides import override
 from kvorum.errors import SettingsInvalid
-from kvorum.overrides import override
 
 PARALLEL_REQUESTS: Final = 64
 

@@ -14,8 +14,8 @@ from obstore.exceptions import BaseError
 from kvorum.backup.stores.bucket_errors import BucketRefused, ChecksumRequired, convert, summary
 from kvorum.backup.stores.providers import BucketUrl, Provider, find_provider
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
+from kvorum.base.retry import Retry
 from kvorum.errors import CommandFailed, SettingsInvalid
-from kvorum.retry import Retry
 
 REQUEST_TIMEOUT_SECONDS: Final = 60.0  # This includes the upload of one piece of a data file.
 # A request is repeated for this long after its first failure.

@@ -27,7 +27,7 @@ from typing import Final
 
 from kvorum.backup.stores.key import KEY_ID_BYTES, BackupKey
 from kvorum.backup.stores.store import BackupDamaged, Store, StoredFile
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 MAGIC: Final = b"KVE1"
 SALT_BYTES: Final = 32

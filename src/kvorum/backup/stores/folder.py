@@ -16,9 +16,9 @@ from kvorum.backup.files import (
 )
 from kvorum.backup.locks import FolderLocks
 from kvorum.backup.stores.store import Store, StoredFile
+from kvorum.base.operating_system import sync_file
+from kvorum.base.overrides import override
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import sync_file
-from kvorum.overrides import override
 
 # The suffix of a file that is still being written. A killed process can leave such a file behind.
 PART: Final = ".part"

@@ -7,8 +7,8 @@ from secrets import token_hex
 from typing import TYPE_CHECKING, Final
 
 from kvorum.backup.files import open_private, sync_folder
+from kvorum.base.operating_system import sync_file
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import sync_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

@@ -21,8 +21,8 @@ from typing import Final
 from kvorum.backup.files import LEASES, UnlessFull
 from kvorum.backup.stores.bucket_client import BucketClient
 from kvorum.backup.stores.store import Lock, Locks
+from kvorum.base.overrides import override
 from kvorum.errors import InUse
-from kvorum.overrides import override
 
 RENEW_SECONDS: Final = 8.0
 EXPIRY_SECONDS: Final = 30.0

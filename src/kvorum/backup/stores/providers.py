@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from kvorum.bounded_input import read_file
+from kvorum.base.bounded_input import read_file
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 CREDENTIALS_VARIABLE: Final = "KVORUM_BUCKET_CREDENTIALS"

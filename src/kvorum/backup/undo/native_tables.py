@@ -22,6 +22,7 @@ from kvorum.backup.undo.contents import (
 )
 from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
+from kvorum.base.overrides import override
 from kvorum.client.arguments import PutOptions
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.ops.requests import Put, Request, make_delete, make_get
@@ -35,7 +36,6 @@ from kvorum.model.records.merge import dot_set_of, encode, values_by_dot, with_e
 from kvorum.model.records.record import NO_PUT_ID, Value, highest_clock, lww_record, pack_value
 from kvorum.model.records.version_vector import ACTOR_BYTES, make_dot, next_dot
 from kvorum.model.table_options import LONGEST_TTL_US
-from kvorum.overrides import override
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, TOMBSTONE, WHOLE_RECORD
 
 

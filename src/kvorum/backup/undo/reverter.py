@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.backup.purpose import announce
 from kvorum.backup.undo.contents import Contents
+from kvorum.base.retry import Retry
 from kvorum.client.ops.requests import Request
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
@@ -19,7 +20,6 @@ from kvorum.errors import (
     TooLarge,
 )
 from kvorum.model.quorum import Resolution
-from kvorum.retry import Retry
 from kvorum.wire.messages.backup import UNDO
 
 BATCH_KEYS: Final = 256

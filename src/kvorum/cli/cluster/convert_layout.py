@@ -6,6 +6,7 @@ from functools import partial
 from typing import Annotated
 
 from kvorum.admin.status import conversion_text, error_text
+from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import members_named
 from kvorum.cli.cluster.members import POLL_INTERVAL_SECONDS, PROGRESS_LINE_INTERVAL_SECONDS
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
@@ -14,7 +15,6 @@ from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.model.cluster.machines import machines_of
-from kvorum.retry import retry_transient
 from kvorum.storage.stored_keys import Layout
 from kvorum.wire.messages import StatusAnswer
 

@@ -23,6 +23,7 @@ from kvorum.admin.rebalance_progress import (
     seconds_to_move,
     transfers_by_member,
 )
+from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import (
     kind_of,
     members_named,
@@ -71,7 +72,6 @@ from kvorum.model.placement.report import (
     evaluate_placement,
     uneven_zones_warning,
 )
-from kvorum.retry import retry_transient
 
 POLL_INTERVAL_SECONDS: Final = 1.0
 # The interval between progress lines when standard error is not a terminal.

@@ -43,8 +43,9 @@ from kvorum.admin.status import (
     states_of,
     status_document,
 )
-from kvorum.backoff import Backoff
-from kvorum.build_info import COMPILE_ADVICE, is_pure
+from kvorum.base.backoff import Backoff
+from kvorum.base.build_info import COMPILE_ADVICE, is_pure
+from kvorum.base.counters import MEANINGS
 from kvorum.cli.cluster.disk_space import show_disk_space
 from kvorum.cli.cluster.node_statuses import statuses_of, tables_of
 from kvorum.cli.cluster.status_machines import (
@@ -63,7 +64,6 @@ from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.client.sync_client import Client
-from kvorum.counters import MEANINGS
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError, SettingsInvalid
 from kvorum.model.cluster.machines import machines_of
 from kvorum.model.cluster.regions import HOME, region_name, views_of

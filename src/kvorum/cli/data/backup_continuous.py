@@ -18,6 +18,7 @@ from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import now_in_utc
+from kvorum.base.overrides import override
 from kvorum.cli.data.backup_losses import loss_document, show_loss
 from kvorum.cli.data.backup_output import (
     service_start_errors,
@@ -31,7 +32,6 @@ from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
-from kvorum.overrides import override
 
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 

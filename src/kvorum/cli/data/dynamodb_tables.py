@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from kvorum.base.retry import retry_transient
 from kvorum.client.dynamodb import DynamoRequest, Item, ItemTable, Page, body_of
 from kvorum.client.inspection_results import TableDescription, describe_tables
 from kvorum.client.ops.control_requests import make_table_request
@@ -18,7 +19,6 @@ from kvorum.errors import BadRequest, QuorumNotMet, Throttled, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TABLE_NAME
-from kvorum.retry import retry_transient
 from kvorum.wire.messages import TableAnswer
 
 

@@ -23,6 +23,7 @@ from typing import Annotated, Any, BinaryIO, Final, Literal
 import msgspec
 
 from kvorum.admin.json_views import text_document
+from kvorum.base.operating_system import copy_permissions
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.exported_elements import elements_in, exported_fields
 from kvorum.cli.framework.common_options import (
@@ -49,7 +50,6 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid, UnknownTable
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.operating_system import copy_permissions
 
 FormatName = Literal["jsonl", "csv"]
 CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbitrary bytes.

@@ -19,7 +19,8 @@ from kvorum.admin.json_views import (
     stored_document,
     text_document,
 )
-from kvorum.bounded_input import read_file, read_stream
+from kvorum.base.bounded_input import read_file, read_stream
+from kvorum.base.config import VALUE_BYTES_LIMIT
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -48,7 +49,6 @@ from kvorum.client.arguments import JSON, put_options, table_name
 from kvorum.client.ops.requests import make_change, make_get
 from kvorum.client.results import Found, Sibling, Stored, after_read, live_versions, oldest_first
 from kvorum.client.sync_client import Client
-from kvorum.config import VALUE_BYTES_LIMIT
 from kvorum.errors import (
     BadRequest,
     Conflict,

@@ -12,7 +12,8 @@ from functools import reduce
 from importlib import import_module
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
-from kvorum.bounded_input import read_file
+from kvorum.base.bounded_input import read_file
+from kvorum.base.text_encoding import as_utf8
 from kvorum.cli.data.trigger_process import (
     flush_each_line,
     lambda_runtime,
@@ -27,7 +28,6 @@ from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.arguments import BYTES, JSON, TEXT, Codec, codec_of
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.text_encoding import as_utf8
 from kvorum.triggers.api import parameters_of
 from kvorum.triggers.delivery import TriggerResult
 from kvorum.triggers.pacing import Pacing, Stopped

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from kvorum.base.operating_system import reset_signals_after_fork
+from kvorum.base.overrides import override
+from kvorum.base.terminal_text import escaped_traceback
 from kvorum.cli.framework.output import out
-from kvorum.operating_system import reset_signals_after_fork
-from kvorum.overrides import override
-from kvorum.terminal_text import escaped_traceback
 from kvorum.triggers.log import redirected_log
 from kvorum.triggers.targets.lambda_handler import runtime_variables
 

@@ -5,6 +5,8 @@ import re
 import warnings
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, Self
 
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import bare
 from kvorum.cli.framework.error_handling import note_cluster_reached
 from kvorum.cli.framework.output import out, quoted, typed_bytes
 from kvorum.client.net.addresses import COPY_ADVICE
@@ -15,8 +17,6 @@ from kvorum.errors import BadRequest, NodeTooOld, NoNodeReachable, SettingsInval
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.rate_limits import RATE_MAX
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.overrides import override
-from kvorum.text_encoding import bare
 
 if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable

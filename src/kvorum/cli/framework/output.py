@@ -22,6 +22,9 @@ from typing import Final, TextIO
 from msgspec import to_builtins
 
 from kvorum.admin.json_views import member_name
+from kvorum.base.operating_system import TERMINAL_DEVICE
+from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, is_printable
+from kvorum.base.text_encoding import cut_text
 from kvorum.cli.framework.stdio import (
     columns_of,
     is_terminal,
@@ -34,9 +37,6 @@ from kvorum.cli.framework.stdio import (
 from kvorum.client.results import Ack
 from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
-from kvorum.operating_system import TERMINAL_DEVICE
-from kvorum.terminal_text import escaped, escaped_bytes, escaped_line, is_printable
-from kvorum.text_encoding import cut_text
 
 MIN_COLUMN_WIDTH: Final = 4  # A wrapped column is never narrower than this.
 COUNTED_EVERY_SECONDS: Final = 0.2

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Final, NamedTuple
 
-from kvorum.operating_system import require_posix
+from kvorum.base.operating_system import require_posix
 
 SUMMARY: Final = "An always-writable, replicated key-value store."
 EXIT_CODES: Final = (

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, TextIO
 
+from kvorum.base.operating_system import enable_terminal_styles
+from kvorum.base.terminal_text import escaped
 from kvorum.errors import KvorumError
-from kvorum.operating_system import enable_terminal_styles
-from kvorum.terminal_text import escaped
 
 COLUMNS: Final = 80  # The line width to use if the terminal's width is unknown.
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.bounded_input import read_file
+from kvorum.base.bounded_input import read_file
 from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import GZIP, lines_of, listed
 from kvorum.cli.importer.resume_point import CountedFile

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import DecodeError, Raw
 from msgspec.json import Decoder, encode
 
+from kvorum.base.overrides import override
 from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.importer.csv_records import Escape
@@ -32,7 +33,6 @@ from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from kvorum.dynamodb.store.index_maintenance import expiry_of
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
-from kvorum.overrides import override
 
 BATCH_ITEMS: Final = 100
 # The target size of a batch of items. Every node accepts requests of this size, whatever its

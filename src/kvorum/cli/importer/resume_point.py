@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.cli.importer.writer import ImportProgress
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

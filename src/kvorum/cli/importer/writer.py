@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from kvorum.base.retry import PROGRESS_TIMEOUT_SECONDS, Retry
 from kvorum.cli.data.exported_elements import elements_in
 from kvorum.cli.importer.readers import BadRow
 from kvorum.cli.importer.row_mapping import PERMANENT, Row, RowValue
@@ -31,7 +32,6 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, with_option
-from kvorum.retry import PROGRESS_TIMEOUT_SECONDS, Retry
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, READ_FIRST
 
 # After its first write, an import waits long enough for an operator to react. Before that, the

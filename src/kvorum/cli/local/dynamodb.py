@@ -9,6 +9,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Annotated, Final
 
+from kvorum.base.overrides import override
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
@@ -32,7 +33,6 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.key_hashing import REPEATABLE_HASH_KEY
 from kvorum.model.quorum import Durability
-from kvorum.overrides import override
 from kvorum.server.disk.datadir import has_data
 from kvorum.server.disk.engine_registry import VOLATILE
 from kvorum.server.process import NodeOptions, RunningNode, Service, run_node

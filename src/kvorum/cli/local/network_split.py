@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.admin.region_status import connectivity_text, regions_of
+from kvorum.base.retry import Retry
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.scale import check_running
@@ -17,7 +18,6 @@ from kvorum.cli.node.settings import read_topology, write_atomically
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.regions import region_name
-from kvorum.retry import Retry
 
 CUT_FILE: Final = "cut"
 DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.

@@ -24,7 +24,9 @@ import msgspec
 from msgspec.structs import asdict
 
 from kvorum.admin.json_views import text_document
-from kvorum.build_info import started_by
+from kvorum.base.build_info import started_by
+from kvorum.base.operating_system import bind_server_socket, require_posix
+from kvorum.base.retry import ProgressTimeout, work_done
 from kvorum.cli.framework.error_handling import NodeFailed, using
 from kvorum.cli.node.settings import write_atomically
 from kvorum.client.net.addresses import Address
@@ -32,8 +34,6 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
-from kvorum.operating_system import bind_server_socket, require_posix
-from kvorum.retry import ProgressTimeout, work_done
 from kvorum.server.disk.datadir import has_data, holder_of
 from kvorum.server.signals import Terminal
 

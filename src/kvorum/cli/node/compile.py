@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated
 
-from kvorum import libraries
+from kvorum.base import libraries
 from kvorum.cli.framework.output import out
 from kvorum.compiler.installing import compile_installation
 from kvorum.errors import CommandFailed
@@ -31,7 +31,7 @@ def compile(jobs: Jobs = None) -> None:
     Running nodes are not affected, and use the compiled build after their next restart. Run the
     command again after each upgrade.
     """
-    package = Path(libraries.__file__).parent
+    package = Path(libraries.PACKAGE)
     started = time.monotonic()
 
     def show(step: str) -> None:

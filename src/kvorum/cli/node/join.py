@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
+from kvorum.base.retry import retry_transient
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import read_address, read_topology, write_atomically
@@ -43,7 +44,6 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.model.placement.report import uneven_zones_warning
-from kvorum.retry import retry_transient
 from kvorum.server.disk.datadir import (
     STORE_FOLDER,
     TOPOLOGY_FILE,

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from kvorum.base.config import MEANINGS
 from kvorum.cli.framework.common_options import EngineName, directory
 from kvorum.cli.node.join import (
     DEFAULT_JOIN_OPTIONS,
@@ -26,7 +27,6 @@ from kvorum.cli.node.settings import (
 )
 from kvorum.cli.node.starting_topology import starts_from_file
 from kvorum.client.net.addresses import Address
-from kvorum.config import MEANINGS
 from kvorum.dynamodb_server.runtime import add_native_port
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Topology

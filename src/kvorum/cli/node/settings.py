@@ -15,16 +15,16 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from kvorum.bounded_input import read_file
+from kvorum.base.bounded_input import read_file
+from kvorum.base.config import MEANINGS, NodeConfig, check_config
+from kvorum.base.operating_system import change_owner, sync_directory, sync_file
+from kvorum.base.text_encoding import as_utf8, bare
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.client.net.addresses import DEFAULT_PORT, Address, parse_address
-from kvorum.config import MEANINGS, NodeConfig, check_config
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import Topology, TopologyInvalid, decode_topology
-from kvorum.operating_system import change_owner, sync_directory, sync_file
 from kvorum.server.disk.filesystem import make_folder
-from kvorum.text_encoding import as_utf8, bare
 
 SettingsFile = Annotated[
     Path | None,

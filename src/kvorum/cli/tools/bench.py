@@ -11,6 +11,7 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from typing import Annotated, Any, Final, Literal
 
+from kvorum.base.operating_system import IS_POSIX, interrupts_deferred
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     Durability,
@@ -23,7 +24,6 @@ from kvorum.cli.framework.output import out
 from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.tools.load_generator import Histogram, Load, Measured, generate, merge_histograms
 from kvorum.errors import CommandFailed, SettingsInvalid, UnknownTable
-from kvorum.operating_system import IS_POSIX, interrupts_deferred
 
 TABLE: Final = "bench"
 SAFE_PATH: Final = "PYTHONSAFEPATH"
@@ -135,7 +135,7 @@ def _quiet_start() -> Iterator[None]:
 
     Otherwise, a child that is interrupted during its imports would print a traceback. This function
     also keeps the child from importing modules from the current folder, as
-    ``kvorum.build_info.started_by`` does.
+    ``kvorum.base.build_info.started_by`` does.
     """
     safe_path = os.environ.get(SAFE_PATH, "")
     os.environ[SAFE_PATH] = "1"

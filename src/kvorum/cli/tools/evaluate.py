@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from kvorum import __version__
+from kvorum.base.operating_system import usable_cores
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import BOLD, Styled, out
 from kvorum.errors import CommandFailed
-from kvorum.operating_system import usable_cores
 
 if TYPE_CHECKING:
     from kvorum.evaluate.report import Section

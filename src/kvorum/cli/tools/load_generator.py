@@ -21,11 +21,11 @@ from math import ceil
 from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple
 
+from kvorum.base.operating_system import accept_interrupts, new_event_loop
 from kvorum.cli.framework.common_options import region_of_client, secure_file, zone_of_client
 from kvorum.client.async_client import AsyncClient, AsyncTable
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import DurabilityName
-from kvorum.operating_system import accept_interrupts, new_event_loop
 
 REPORT_SECONDS: Final = 0.25
 FILL_BATCH_KEYS: Final = 2_000  # The number of keys per batch when the table is filled.

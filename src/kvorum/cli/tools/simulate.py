@@ -6,12 +6,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
-from kvorum.bounded_input import read_file
+from kvorum.base.bounded_input import read_file
+from kvorum.base.fault_points import POINTS
+from kvorum.base.operating_system import usable_cores
+from kvorum.base.text_encoding import as_utf8
+from kvorum.base.thresholds import THRESHOLDS
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid
-from kvorum.fault_points import POINTS
-from kvorum.operating_system import usable_cores
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.generate_backup import draw_backup
@@ -37,8 +39,6 @@ from kvorum.simulator.run import (
     run_plan,
     run_seeds,
 )
-from kvorum.text_encoding import as_utf8
-from kvorum.thresholds import THRESHOLDS
 
 FAILURES_SHOWN = 20
 SEEDS = 100

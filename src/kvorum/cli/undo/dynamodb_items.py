@@ -9,6 +9,7 @@ from kvorum.backup.expired_values import is_expiry_tombstone
 from kvorum.backup.undo.contents import NO_CONTENTS, Contents, Entry, visible_in
 from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
+from kvorum.base.overrides import override
 from kvorum.cli.data.dynamodb_expiry import is_past_ttl
 from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.framework.output import shown
@@ -22,7 +23,6 @@ from kvorum.dynamodb.schema.key_encoding import key_bytes
 from kvorum.errors import BadRequest, KvorumError, Overloaded, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
-from kvorum.overrides import override
 from kvorum.wire.messages.dynamodb import DynamoAnswer
 
 BEFORE_ANY_EXPIRY: Final = 0

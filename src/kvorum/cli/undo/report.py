@@ -8,11 +8,11 @@ import msgspec
 
 from kvorum.backup.undo.contents import Contents
 from kvorum.backup.undo.reverter import WRITING_OUTCOMES, KeyResult, Outcome, TableUndo
+from kvorum.base.text_encoding import cut_text
 from kvorum.cli.data.contents_output import contents_text, entry_document
 from kvorum.cli.data.export import json_text
 from kvorum.cli.framework.output import out, shown
 from kvorum.cli.undo.dynamodb_items import ItemUndo
-from kvorum.text_encoding import cut_text
 
 EXAMPLES_PER_OUTCOME: Final = 3
 # An example of long values begins this many bytes before their first difference.

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any, Literal, overload
 
+from kvorum.base.durations import LONG_POLL
 from kvorum.client.arguments import (
     DEFAULT_ATTEMPTS,
     After,
@@ -40,7 +41,6 @@ from kvorum.client.record_listing import ReadRow, RecordWalk, records_of
 from kvorum.client.results import AnyTable, Found, Stored
 from kvorum.client.runtime.async_interface import AsyncRuntime
 from kvorum.client.runtime.call_deadline import CallDeadline
-from kvorum.durations import LONG_POLL
 from kvorum.errors import TRANSIENT_ERRORS, BadRequest, KvorumError
 from kvorum.model.quorum import DurabilityName
 from kvorum.wire.client_frames import READ_FIRST

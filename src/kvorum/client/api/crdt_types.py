@@ -19,6 +19,7 @@ from collections.abc import (
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar
 
+from kvorum.base.overrides import override
 from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import (
@@ -66,7 +67,6 @@ from kvorum.model.records.crdt_set_map import (
     with_option,
 )
 from kvorum.model.records.element_json import json_of
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.follow.async_iterator import AsyncFollower

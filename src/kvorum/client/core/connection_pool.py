@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.base.durations import SILENCE_LIMIT
 from kvorum.client.core.node_connection import NODE_TOO_OLD, NodeConnection
 from kvorum.client.core.observer import SessionObserver
 from kvorum.client.core.routing import Routes
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import SENT
 from kvorum.client.ops.requests import Request
-from kvorum.durations import SILENCE_LIMIT
 from kvorum.model.cluster.lost_regions import is_active
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
 from kvorum.model.quorum import KNOWN_RESOLUTIONS

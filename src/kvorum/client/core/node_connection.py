@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.backoff import doubled_pause_us
+from kvorum.base.backoff import doubled_pause_us
 from kvorum.client.core.upload_meter import SMALL_BYTES, UploadMeter
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request

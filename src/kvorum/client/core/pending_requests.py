@@ -6,6 +6,7 @@ from collections import OrderedDict
 from heapq import heappush
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import NEVER, ConnectionPool, IoAdapter
 from kvorum.client.core.key_order import KeyOrder
 from kvorum.client.core.node_connection import NodeConnection
@@ -15,7 +16,6 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import State
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
-from kvorum.overrides import override
 
 # Latencies below this value are not tracked. They cannot affect a node's adaptive timeout, because
 # the minimum timeout is much longer.

@@ -19,7 +19,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Any, Final
 
-from kvorum.backoff import LONGEST_PAUSE_US, doubled_pause_us
+from kvorum.base.backoff import LONGEST_PAUSE_US, doubled_pause_us
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.routing import Routes
 from kvorum.client.core.slow_nodes import BACKLOG_MIN

@@ -18,6 +18,8 @@ from __future__ import annotations
 from heapq import heappop
 from typing import Any, Final
 
+from kvorum.base.durations import CLIENT_TIMEOUT
+from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import NEVER, STALL_THRESHOLD_US, IoAdapter
 from kvorum.client.core.key_order import KeyOrder, connection_to_follow, must_wait
 from kvorum.client.core.late_responses import LateResponses
@@ -55,7 +57,6 @@ from kvorum.client.ops.requests import (
     decode_conflict,
     decode_failure,
 )
-from kvorum.durations import CLIENT_TIMEOUT
 from kvorum.errors import (
     CONFLICT,
     EXPIRED,
@@ -74,7 +75,6 @@ from kvorum.errors import (
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.topology import TopologyInvalid
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.overrides import override
 from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
     REQUEST_NUMBER_OFFSET,

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from kvorum.base.durations import TRANSFER_PAUSE
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.repeat_budget import RepeatBudget
 from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.ops.requests import Request
-from kvorum.durations import TRANSFER_PAUSE
 from kvorum.wire.progress import PAUSE_MIN_US, pause_allowed_us
 
 # After this many responses that are all small, the client expects the next one to be small too.

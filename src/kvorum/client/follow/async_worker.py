@@ -16,7 +16,8 @@ import logging
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import LONG_POLL
 from kvorum.client.arguments import Codec, Key, V, key_bytes, sort_key_bytes
 from kvorum.client.follow import requests
 from kvorum.client.follow.requests import LEASE_KEY, Lease, RecordKey, decode_lease
@@ -27,7 +28,6 @@ from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Get, Request, make_get
 from kvorum.client.results import Found
 from kvorum.client.runtime.call_deadline import CallDeadline
-from kvorum.durations import LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadRequest,

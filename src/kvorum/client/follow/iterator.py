@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from types import TracebackType
 from typing import Any, Generic, NamedTuple, Self
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import V
 from kvorum.client.feed_lifecycle import Lifecycle
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.follow.worker import RETRYABLE, Worker, logger
 from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.errors import KvorumError, LockLost
-from kvorum.overrides import override
 
 
 class _Identity(NamedTuple):

@@ -4,12 +4,12 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.durations import OVERTIME
 from kvorum.client.arguments import PutOptions, table_name
 from kvorum.client.ops.consumer_polls import ConsumerPoll, ServingNode
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put, make_put
 from kvorum.client.results import Found
-from kvorum.durations import OVERTIME
 from kvorum.errors import BadRequest
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD

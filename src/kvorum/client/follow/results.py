@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 from typing import Any, Generic
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import BYTES, V
 from kvorum.client.listing import key_of
 from kvorum.client.results import Found, elements_of
 from kvorum.model.consumers import consumer_of
 from kvorum.model.quorum import Resolution
-from kvorum.overrides import override
 from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.messages.consumers import ConsumerEntry
 

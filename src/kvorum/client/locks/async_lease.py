@@ -30,14 +30,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import LOCK_EXPIRY_MARGIN, LONG_POLL
 from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.arguments import BYTES, PutOptions, absent_context
 from kvorum.client.locks.renewal import AsyncRenewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored, live_versions
 from kvorum.client.runtime.call_deadline import OUTAGE_AFTER_US, UNLIMITED_US, CallDeadline
-from kvorum.durations import LOCK_EXPIRY_MARGIN, LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadContext,

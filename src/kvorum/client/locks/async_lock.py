@@ -10,6 +10,7 @@ from inspect import iscoroutinefunction
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
+from kvorum.base.overrides import override
 from kvorum.client import arguments
 from kvorum.client.arguments import Lifetime
 from kvorum.client.locks.async_lease import AsyncLease, logger
@@ -17,7 +18,6 @@ from kvorum.client.locks.renewal import AsyncRenewal
 from kvorum.client.runtime.call_deadline import SHORTEST_LIMIT_US, CallDeadline
 from kvorum.client.runtime.turns import Turn, Turns
 from kvorum.errors import BadRequest, LockLost, LockTimeout
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.async_interface import AsyncRuntime

@@ -3,10 +3,10 @@
 import re
 from typing import Any, Final, NamedTuple
 
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import bare
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.host_checks import is_multicast
-from kvorum.overrides import override
-from kvorum.text_encoding import bare
 
 DEFAULT_PORT: Final = 7401
 # The addresses of ``kvorum up``, which clients and commands use if they are given none.

@@ -11,11 +11,11 @@ import re
 from binascii import a2b_base64, b2a_base64
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvorum.bounded_input import read_file
+from kvorum.base.bounded_input import read_file
+from kvorum.base.overrides import override
+from kvorum.base.text_encoding import as_utf8, from_base64url, to_base64url
 from kvorum.client.net.addresses import COPY_ADVICE, Address, parse_addresses
 from kvorum.errors import BadRequest, SettingsInvalid
-from kvorum.overrides import override
-from kvorum.text_encoding import as_utf8, from_base64url, to_base64url
 
 if TYPE_CHECKING:
     from kvorum.client.net.tls import Trust

@@ -25,13 +25,13 @@ from os import getpid
 from time import monotonic_ns
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import NEVER
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.forks import release_after_fork
 from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops.requests import Call, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
-from kvorum.overrides import override
 
 # After several threads have used the client at the same time, the fast path for a single thread
 # (``run_alone``) is skipped for this many requests.

@@ -19,6 +19,7 @@ from collections import deque
 from time import monotonic_ns
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import IoAdapter
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
@@ -32,7 +33,6 @@ from kvorum.client.net.resolver import (
     text_of_code,
 )
 from kvorum.errors import NoNodeReachable
-from kvorum.overrides import override
 
 # Python allocates a buffer of this size for each read. The size stays below 128 KiB, because larger
 # buffers are allocated with mmap and munmap. For a short response, those calls would take as long

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from kvorum.base.durations import QUIET_PERIOD
+from kvorum.base.overrides import override
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.durations import QUIET_PERIOD
-from kvorum.overrides import override
 from kvorum.wire.messages.activity import ActivityAnswer
 from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.changes import ChangesAnswer

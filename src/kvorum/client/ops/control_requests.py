@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from kvorum.base.durations import LONG_POLL_HEDGE, SLOW_REQUEST_HEDGE
+from kvorum.base.overrides import override
 from kvorum.client.arguments import (
     BYTES,
     Codec,
@@ -26,13 +28,11 @@ from kvorum.client.net.addresses import Address, parse_address
 from kvorum.client.ops.requests import Request, decode_found
 from kvorum.client.results import Found
 from kvorum.client.users import encode_limits
-from kvorum.durations import LONG_POLL_HEDGE, SLOW_REQUEST_HEDGE
 from kvorum.errors import BadContext, KvorumError, OutcomeUnknown, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
 from kvorum.model.consumers import consumer_of
 from kvorum.model.table_options import TableChanges, TableOptions
-from kvorum.overrides import override
 from kvorum.wire.codec import MessageInvalid, encode
 from kvorum.wire.framing import GET_OK
 from kvorum.wire.messages import (

@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from kvorum.backoff import doubled_pause_us
+from kvorum.base.backoff import doubled_pause_us
 from kvorum.client.arguments import (
     BYTES,
     DEFAULT_ATTEMPTS,

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import (
     BYTES,
     KEY_BYTES_MAX,
@@ -39,7 +40,6 @@ from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Ref
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import Value, bare_value_at, value_end
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
-from kvorum.overrides import override
 from kvorum.wire.client_frames import (
     ACK_BYTES,
     ANY_VALUE,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
 from kvorum.client.ops.requests import Put, Request
 from kvorum.errors import Throttled
 

@@ -14,14 +14,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 from weakref import WeakValueDictionary
 
+from kvorum.base.operating_system import elapsed_us
+from kvorum.base.overrides import override
 from kvorum.client.locks.observed_versions import ObservedVersions
 from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.results import NOT_PICKLABLE
 from kvorum.client.runtime.turns import Signal
 from kvorum.errors import Overloaded
 from kvorum.model.cluster.regions import view_of
-from kvorum.operating_system import elapsed_us
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from threading import Event

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from os import getpid
 from typing import Any, Final, NamedTuple, TypeVar
 
+from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address, address_groups
 from kvorum.client.net.driver import FORKED, BlockingCall, Driver, interrupted
@@ -26,7 +27,6 @@ from kvorum.client.ops.requests import Call, Request
 from kvorum.client.runtime.interface import Runtime
 from kvorum.client.runtime.options import ClientOptions, warn_about_location
 from kvorum.errors import NoNodeReachable, Refused
-from kvorum.overrides import override
 
 # The maximum depth of nested calls, such as those from signal handlers. Each level opens its own
 # connections, so a handler that keeps interrupting itself would otherwise use up the process's file

@@ -16,6 +16,7 @@ from os import getpid
 from time import monotonic_ns
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net import watchers
 from kvorum.client.net.addresses import Address, address_groups
@@ -26,7 +27,6 @@ from kvorum.client.ops.requests import Call
 from kvorum.client.runtime.async_interface import AsyncRuntime
 from kvorum.client.runtime.options import ClientOptions, warn_about_location
 from kvorum.errors import NoNodeReachable, Refused
-from kvorum.overrides import override
 
 OTHER_LOOP = (
     "this client belongs to the event loop that connected it, and cannot be used in another "

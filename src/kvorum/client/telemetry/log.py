@@ -9,9 +9,9 @@ import sys
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.core.observer import SessionObserver
 from kvorum.client.telemetry.operation_names import operation_name
-from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from logging import Logger

@@ -16,9 +16,9 @@ from itertools import islice
 from string import ascii_letters, digits
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.expressions.reserved_words import RESERVED
 from kvorum.dynamodb.schema.attribute_values import Value
-from kvorum.overrides import override
 
 SIZE_MAX: Final = 4096
 OPERATORS_MAX: Final = 300

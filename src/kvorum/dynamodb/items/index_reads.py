@@ -12,7 +12,7 @@ Raft log supplies the entries that were added. A Scan spans many partitions, and
 from functools import partial
 from typing import NamedTuple
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items.page_builder import PageBuilder

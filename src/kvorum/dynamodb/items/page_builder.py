@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.thresholds import ITEM_PAGE_BYTES, SKIPPED_MAX
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.expressions.conditions import Condition
 from kvorum.dynamodb.expressions.document_paths import Projection
@@ -19,7 +20,6 @@ from kvorum.dynamodb.schema.item_json import attributes_in, estimated_size
 from kvorum.dynamodb.schema.request_types import Page
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.consumed_capacity import READ_BYTES, consumed_capacity_of, read_units
-from kvorum.thresholds import ITEM_PAGE_BYTES, SKIPPED_MAX
 
 # Evaluating this many operators or functions takes about as long as decoding an item.
 CALLS_AT_ONCE: Final = 2

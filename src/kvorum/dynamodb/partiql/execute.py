@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.thresholds import ITEM_PAGE_BYTES
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
 from kvorum.dynamodb.expressions.parser import OperatorCall as Test
@@ -36,7 +37,6 @@ from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals
 from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.model.users import AccessLevel
-from kvorum.thresholds import ITEM_PAGE_BYTES
 
 # The operations to which statements are translated.
 OPERATIONS: Final[dict[str, Operation]] = {

@@ -26,7 +26,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.durations import DESCRIPTION_CACHE
+from kvorum.base.durations import DESCRIPTION_CACHE
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, TABLE_CHANGED
 from kvorum.dynamodb.node_call import NodeCall

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 
 import msgspec
 
+from kvorum.base.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.dynamodb.node_call import NodeRequest
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.model.dynamodb_locks import ABORTED, commit_record_key, is_committed, lock_of, unlocked
-from kvorum.thresholds import TRANSACTION_TIMEOUT_US
 
 
 def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:

@@ -5,6 +5,7 @@ from functools import partial
 from itertools import compress
 from typing import Final
 
+from kvorum.base.thresholds import RETENTION_US
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.node_call import NodeCall, NodeRequest
 from kvorum.dynamodb.runtime import Steps
@@ -12,7 +13,6 @@ from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
-from kvorum.thresholds import RETENTION_US
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 

@@ -17,7 +17,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvorum.durations import DAY_US
+from kvorum.base.durations import DAY_US
+from kvorum.base.thresholds import CHECKPOINT_EVERY
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, SET_EXPIRY, TABLE_CHANGED, encode
@@ -29,7 +30,6 @@ from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS
 from kvorum.features.atomic.raft.entry import changes_of, parse_log_key
 from kvorum.model.dynamodb_names import STREAM_ORDER_PREFIX
 from kvorum.model.records.causal_context import context_clock
-from kvorum.thresholds import CHECKPOINT_EVERY
 
 SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
 # A page (stored batch of changes) is always a checkpoint if more than this time has passed since

@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import Raw
 
-from kvorum.durations import CLOCK_SKEW_BOUND
+from kvorum.base.durations import CLOCK_SKEW_BOUND
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord

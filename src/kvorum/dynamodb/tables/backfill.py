@@ -22,7 +22,8 @@ from typing import Final
 
 import msgspec
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.thresholds import BACKFILL_ITEMS
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure, invalid
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
@@ -42,7 +43,6 @@ from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
 from kvorum.model.users import AccessLevel
-from kvorum.thresholds import BACKFILL_ITEMS
 from kvorum.wire.scan_result import LeaderScanResult
 
 # How long a backfill (the pass that indexes existing items) works before it saves its position.

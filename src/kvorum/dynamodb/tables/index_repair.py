@@ -9,7 +9,7 @@ claims.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (

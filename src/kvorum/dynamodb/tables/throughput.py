@@ -4,7 +4,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from kvorum.durations import DAY_SECONDS
+from kvorum.base.durations import DAY_SECONDS
 from kvorum.dynamodb.errors import invalid, invalid_parameter
 from kvorum.dynamodb.schema.request_types import (
     OnDemandThroughput,

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.durations import RESTORE_PRECISION
+from kvorum.base.durations import RESTORE_PRECISION
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import encode

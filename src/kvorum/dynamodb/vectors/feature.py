@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.model.tables import TableSettings
 from kvorum.model.wrong_leaf import WrongLeaf
-from kvorum.overrides import override
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.vectors import VectorQuery, VectorResponse

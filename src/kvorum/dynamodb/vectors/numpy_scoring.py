@@ -13,9 +13,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.vectors.scoring import COSINE, DOT_PRODUCT, EUCLIDEAN, Scorer, rounded
 from kvorum.dynamodb.vectors.vector_set import Block
-from kvorum.overrides import override
 
 # Twice the relative error of one operation on 32-bit floats. The factor leaves room for the errors
 # of the 64-bit arithmetic, and for the rounding of ranks.

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.hooks import PageView
 from kvorum.dynamodb.items.pagination import position_in
 from kvorum.dynamodb.schema.attribute_values import Item
@@ -18,7 +19,6 @@ from kvorum.emulator.strict.stale_reads import (
     is_shown,
     stale_behavior,
 )
-from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 
 # The number of items in a short page. AWS's page of 1 MB has room for two items of any size.

@@ -23,7 +23,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final
 
-from kvorum.durations import OVERTIME
+from kvorum.base.durations import OVERTIME
 from kvorum.errors import (
     OVERLOADED,
     QUORUM_NOT_MET,

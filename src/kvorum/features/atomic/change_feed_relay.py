@@ -13,16 +13,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from kvorum.durations import LONG_POLL, OVERTIME, QUERY_TIMEOUT
+from kvorum.base.durations import LONG_POLL, OVERTIME, QUERY_TIMEOUT
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import CHANGES_PAGE_BYTES
 from kvorum.errors import QuorumNotMet
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.internal_errors import OpenRequest
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
-from kvorum.thresholds import CHANGES_PAGE_BYTES
 from kvorum.wire.codec import decode_answer, encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, Message

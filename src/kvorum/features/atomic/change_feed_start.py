@@ -18,10 +18,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import Value
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import OpenRequest

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from kvorum.base.thresholds import CHANGES_PAGE_BYTES, RETENTION_US
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
@@ -29,7 +30,6 @@ from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.core import Core
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import CHANGES_PAGE_BYTES, RETENTION_US
 from kvorum.wire.messages.changes import GONE, NO_ANSWER, NOW, OLDEST, ChangesAnswer
 
 # The approximate limit on the bytes of Raft log entries that are read for one response. A log is

@@ -5,7 +5,8 @@ from typing import Final
 
 from msgspec import DecodeError
 
-from kvorum.durations import INDEX_CONFIRM_AFTER
+from kvorum.base.durations import INDEX_CONFIRM_AFTER
+from kvorum.base.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.errors import BadRequest
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.dynamodb_names import (
@@ -21,7 +22,6 @@ from kvorum.model.records.record import HEAD_BYTES, VALUE_HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.replicas.due_index import UNLOCK
-from kvorum.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 
 CONFIRM_BATCH_US: Final = 60_000_000  # The entries of such a period are compared together.

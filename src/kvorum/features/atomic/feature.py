@@ -14,6 +14,7 @@ Start reading at ``raft/__init__.py``, which maps the Raft paper to the modules.
 
 from collections.abc import Callable, Mapping
 
+from kvorum.base.overrides import override
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed import check_capacity
 from kvorum.features.atomic.change_feed_relay import RelayedRequest, RemoteConsumer
@@ -32,7 +33,6 @@ from kvorum.features.atomic.waiting_feeds import WaitingFeeds
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.model.wrong_leaf import WrongLeaf
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind

@@ -19,12 +19,13 @@ from collections import deque
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import RETENTION_US
 from kvorum.features.atomic.forgotten_puts import learn_put_ids
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history import LogHistory
 from kvorum.features.atomic.raft.history_pages import HistoryPage, extent_of, store_page
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
     RECORD_SENT,
@@ -36,7 +37,6 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.disk_space import Write
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.storage.engine import EngineDamaged, EngineFailed
-from kvorum.thresholds import RETENTION_US
 from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, HistoryResponse
 
 # Pages share the control connection with the failure detector, so few of them may be in flight.

@@ -22,13 +22,13 @@ No state is kept between queries, so dropped tables, restores and clocks need no
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from kvorum.base.thresholds import OCCUPIED_MAX
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import OCCUPIED_MAX
 from kvorum.wire.messages.listing import Standing
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 

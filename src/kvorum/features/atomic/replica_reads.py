@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_digest
 
+from kvorum.base.thresholds import REPLICA_READ_BYTES
 from kvorum.features.atomic.leader_scan import (
     LOG_SCAN_BYTES,
     LOG_SCAN_ENTRIES,
@@ -45,7 +46,6 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import WINDOWS_MAX, Wait
 from kvorum.storage.scan_window import Scan
-from kvorum.thresholds import REPLICA_READ_BYTES
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery, ReplicaReadResponse
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 

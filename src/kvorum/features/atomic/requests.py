@@ -19,7 +19,8 @@ from typing import Final
 
 from librt.strings import BytesWriter
 
-from kvorum.durations import PEER_WAIT, PREFERRED_LEADER_WAIT
+from kvorum.base.durations import PEER_WAIT, PREFERRED_LEADER_WAIT
+from kvorum.base.overrides import override
 from kvorum.errors import (
     BAD_REQUEST,
     CONFLICT,
@@ -98,7 +99,6 @@ from kvorum.model.records.stored_record import (
     record_offset,
 )
 from kvorum.model.tables import TableSettings
-from kvorum.overrides import override
 from kvorum.protocol.actions import APPEND, LEAD
 from kvorum.protocol.core import Core
 from kvorum.protocol.disk_space import Write

@@ -19,10 +19,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from kvorum.base.overrides import override
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed import ChangeFeeds, check_capacity
 from kvorum.features.table_activity import WAKE_INTERVAL_US, TableActivity, suits_consumers
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import OpenRequest

@@ -6,6 +6,7 @@ time and covers the network too.
 
 from msgspec.structs import replace
 
+from kvorum.base.thresholds import WAL_PAGE_BYTES
 from kvorum.storage.wal_replay import (
     FRAME_HEADER_BYTES,
     FRAME_MAGIC,
@@ -14,7 +15,6 @@ from kvorum.storage.wal_replay import (
     segment_header,
 )
 from kvorum.storage.wal_retention import WalRetention
-from kvorum.thresholds import WAL_PAGE_BYTES
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogState
 
 

@@ -17,10 +17,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.durations import BACKUP_DRAIN
+from kvorum.base.durations import BACKUP_DRAIN
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.features.backup.log_pages import read_page
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel

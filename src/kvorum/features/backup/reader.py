@@ -15,6 +15,8 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import BACKUP_PAGE_ROWS
 from kvorum.errors import WAITING_FOR_CLOCKS, BadRequest, Overloaded
 from kvorum.features.backup.last_backup import LastBackup
 from kvorum.features.backup.last_restorable import LastRestorable
@@ -23,7 +25,6 @@ from kvorum.model.keyspace import BEYOND_HINTS
 from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -33,7 +34,6 @@ from kvorum.protocol.replicas.partition_state import ReplicaUse
 from kvorum.protocol.replicas.scanner import ROWS_MAX, BoundedScanner
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message, StatusAnswer, TablesUpdate
 from kvorum.wire.messages.backup import (

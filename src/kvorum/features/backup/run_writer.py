@@ -19,12 +19,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import TableSettings, is_internal
 from kvorum.model.users import AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel

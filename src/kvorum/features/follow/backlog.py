@@ -7,6 +7,8 @@ so a consumer that is away costs a bounded amount of memory and no background wo
 from itertools import islice
 from typing import Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import CONSUMER_NOTES_MAX
 from kvorum.errors import InternalError
 from kvorum.model.consumers import NO_VALUE, REDELIVER, state_digest
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
@@ -17,7 +19,6 @@ from kvorum.model.records.merge import visible_values
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import is_damaged, partition_key_of, record_of
 from kvorum.model.tables import TableSettings
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.internal_errors import contain
@@ -26,7 +27,6 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import CONSUMER_NOTES_MAX
 from kvorum.wire.messages.consumers import Candidate, LocalCandidates
 
 # One request compares at most this many keys beyond its limit. Background work does the rest.

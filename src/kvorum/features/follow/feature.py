@@ -4,7 +4,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from kvorum.durations import LONG_POLL, QUERY_TIMEOUT
+from kvorum.base.durations import LONG_POLL, QUERY_TIMEOUT
+from kvorum.base.overrides import override
 from kvorum.errors import (
     CONSUMERS_UNKNOWN,
     BadRequest,
@@ -23,7 +24,6 @@ from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import CONSUMERS, TableSettings
 from kvorum.model.users import AccessLevel
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import Feature, MessageHandler

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.features.hot_keys.frequent_keys import FrequentKeys
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests

@@ -14,7 +14,8 @@ from functools import partial
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from kvorum.durations import SCAN_TIMEOUT
+from kvorum.base.durations import SCAN_TIMEOUT
+from kvorum.base.thresholds import RECORD_PAGE_BYTES
 from kvorum.features.listing.local_replica import partitions_between
 from kvorum.features.listing.page_parts import PageParts
 from kvorum.features.listing.page_rows import (
@@ -28,7 +29,6 @@ from kvorum.protocol.background_scheduler import RECORD_READ
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
 from kvorum.protocol.peer_queries import NoResponse
-from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import KEY_PAGE_BYTES
 from kvorum.features.listing.local_replica import (
     damaged_keys,
     partitions_between,
@@ -19,7 +21,6 @@ from kvorum.features.listing.local_replica import (
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import PendingWrites
@@ -27,7 +28,6 @@ from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import KEY_PAGE_BYTES
 from kvorum.wire.messages.listing import (
     PAGE_KEYS_MAX,
     KeyScanQuery,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from itertools import groupby
 
-from kvorum.durations import SCAN_TIMEOUT
+from kvorum.base.durations import SCAN_TIMEOUT
 from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import KeyScans
 from kvorum.features.listing.local_replica import partition_at

@@ -18,13 +18,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import KEY_PAGE_BYTES
 from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import EXAMINED_MAX, KeyScans
 from kvorum.features.listing.key_survey import KeySurvey
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.quorum import Resolution
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -32,7 +33,6 @@ from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.local_get import GetResult, local_get
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.timers import RETRY_PAUSE_US
-from kvorum.thresholds import KEY_PAGE_BYTES
 from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, get_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message

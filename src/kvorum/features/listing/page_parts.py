@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
+from kvorum.base.overrides import override
 from kvorum.features.listing.local_replica import partitions_between, pending_keys, pending_writes
 from kvorum.features.listing.page_rows import (
     PAGES_MAX,
@@ -14,7 +15,6 @@ from kvorum.features.listing.page_rows import (
 )
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.request_settings import RequestSettings
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import PendingWrites

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from kvorum.base.thresholds import LISTED_RECORD_BYTES
 from kvorum.features.listing.local_replica import damaged_keys, partitions_between, standing_of
 from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
@@ -17,7 +18,6 @@ from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.requests.get import response_frame
 from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import LISTED_RECORD_BYTES
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages.listing import KeyPair, Standing
 from kvorum.wire.messages.record_pages import PagePartsQuery, RecordPageQuery, RecordRow

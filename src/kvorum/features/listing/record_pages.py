@@ -26,7 +26,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.durations import CHECK_TIMEOUT
+from kvorum.base.durations import CHECK_TIMEOUT
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import RECORD_PAGE_BYTES
 from kvorum.errors import BadRequest
 from kvorum.features.listing.gathered_pages import GatheredPage, gathered_partitions
 from kvorum.features.listing.local_replica import (
@@ -51,7 +53,6 @@ from kvorum.model.merkle import entry_hash
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
 from kvorum.model.request_settings import RequestSettings
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -61,7 +62,6 @@ from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.request_handlers import RequestHandler, readers
-from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.listing import KeyPair, Standing

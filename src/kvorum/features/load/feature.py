@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.features.load.busy_meter import WINDOW_US, BusyMeter
 from kvorum.features.load.key_sampler import KeySampler
 from kvorum.features.load.sizing import FULL, Sizing, size_region
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.peer_queries import NoResponse

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from kvorum.durations import LONG_POLL
+from kvorum.base.durations import LONG_POLL
 from kvorum.model.lease_record import LONGEST_WAIT_US, QUEUE_AFTER_US, RESERVED, LeaseRecord
 from kvorum.model.records.record import alive_values
 from kvorum.model.records.stored_record import record_of

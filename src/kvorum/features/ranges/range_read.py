@@ -28,7 +28,9 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum.durations import PEER_WAIT
+from kvorum.base.durations import PEER_WAIT
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import RANGE_PAGE_BYTES
 from kvorum.errors import (
     TOO_MANY_IN_FLIGHT,
     BadRequest,
@@ -44,7 +46,6 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid, check_layout, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.request_settings import RequestSettings
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import (
     ClientChannel,
@@ -66,7 +67,6 @@ from kvorum.protocol.requests.validation import bad_get
 from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
-from kvorum.thresholds import RANGE_PAGE_BYTES
 from kvorum.wire.batch_client import MALFORMED, RESPONSIVE, Link, ReplyHandler, pack_range
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, WHOLE_RECORD, get_frame
 from kvorum.wire.codec import encode

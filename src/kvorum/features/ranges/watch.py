@@ -19,12 +19,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.durations import LONG_POLL
+from kvorum.base.durations import LONG_POLL
+from kvorum.base.overrides import override
 from kvorum.errors import QuorumNotMet
 from kvorum.features.ranges.lock_line import LockLine
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.merkle import leaf_of
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature

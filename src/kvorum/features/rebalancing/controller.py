@@ -14,7 +14,8 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kvorum.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP, QUERY_TIMEOUT
+from kvorum.base.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP, QUERY_TIMEOUT
+from kvorum.base.thresholds import REPLACE_AFTER_S
 from kvorum.errors import QUORUM_NOT_MET, BadRequest, QuorumNotMet, Refused
 from kvorum.features.rebalancing.fork_rule import lost_or_moved
 from kvorum.features.rebalancing.member_changes import (
@@ -43,7 +44,6 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.timers import Timer
-from kvorum.thresholds import REPLACE_AFTER_S
 from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.client_frames import unknown_frame
 from kvorum.wire.messages.membership_changes import (

@@ -11,13 +11,13 @@ A node without this feature applies every topology that it learns of, but never 
 from collections.abc import Mapping
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.features.load.sizing import is_rebalancing
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.disk_losses import DiskLosses
 from kvorum.features.rebalancing.forgetting import Forgetting
 from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler

@@ -29,6 +29,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.thresholds import FORGET_AFTER_S
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.disk_losses import DiskLosses, sharing_partitions
 from kvorum.features.rebalancing.primary_region_change import is_promoting
@@ -39,7 +40,6 @@ from kvorum.model.cluster.topology import Member, Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.partition_state import ReplicaRole, ReplicaState
-from kvorum.thresholds import FORGET_AFTER_S
 from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 
 # A check reads all assignments, so it is repeated at most this often, unless the period is shorter.

@@ -10,6 +10,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Refused
 from kvorum.features.rebalancing.paxos import Proposal
 from kvorum.features.rebalancing.primary_region_change import start_promotion, target_primary_region
@@ -26,7 +27,6 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import past_sizes, with_remark
 from kvorum.model.placement.machine_spread import SPREAD_NOTE, plans_by_machine
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.membership_changes import (

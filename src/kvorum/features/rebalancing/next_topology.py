@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.features.rebalancing.primary_region_change import is_promoting, next_step
 from kvorum.features.rebalancing.transitions import (
     MoveTransitions,
@@ -38,7 +39,6 @@ from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import is_spread_noted, plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import PlanInvalid, check_plan
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import Task, take_steps
 from kvorum.protocol.core import Core
 

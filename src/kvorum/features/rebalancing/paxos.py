@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.durations import BALLOT_TIMEOUT, LONE_VOTER_STARTUP, VOTER_STARTUP
+from kvorum.base.durations import BALLOT_TIMEOUT, LONE_VOTER_STARTUP, VOTER_STARTUP
 from kvorum.features.rebalancing.fork_rule import awaited_members
 from kvorum.features.rebalancing.transitions import choose_voters, transition_error
 from kvorum.model.cluster.topology import (

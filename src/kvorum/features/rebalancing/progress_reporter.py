@@ -22,9 +22,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.overrides import override
 from kvorum.model.cluster.topology import Word
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import Task, take_steps
 from kvorum.protocol.core import Core
 from kvorum.protocol.disk_space import Write

@@ -13,8 +13,8 @@ back, belong to the core protocol, because every record sent between nodes carri
 
 from collections.abc import Mapping
 
+from kvorum.base.overrides import override
 from kvorum.features.tombstones.reap_rounds import ReapRounds
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.wire.messages import Message, StatusAnswer

@@ -32,8 +32,10 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from kvorum.backoff import doubled_pause_us
-from kvorum.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
+from kvorum.base.backoff import doubled_pause_us
+from kvorum.base.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import REAP_KEYS_MAX, REAP_ROUNDS_MAX
 from kvorum.model.keyspace import KEY_NOTE_REAPED, SPACE_RAISED
 from kvorum.model.records.reapable import reap_note, retired_actors, without_actors
 from kvorum.model.records.record import record_digest
@@ -44,13 +46,11 @@ from kvorum.model.records.stored_record import (
     with_local_dot,
 )
 from kvorum.model.records.version_vector import ACTOR_BYTES
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import REAP_KEYS_MAX, REAP_ROUNDS_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.reaping import (
     GenerationQuery,

@@ -28,6 +28,7 @@ from typing import Final
 from librt.strings import BytesWriter, read_i64_le, write_i64_le
 from mypy_extensions import i64
 
+from kvorum.base.overrides import override
 from kvorum.model.binary import Unpack, u32, u64, write_u64
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.version_vector import (
@@ -40,7 +41,6 @@ from kvorum.model.records.version_vector import (
     find_entry,
     is_canonical,
 )
-from kvorum.overrides import override
 
 FORMAT: Final = 1
 LWW: Final = 1  # Record flag: the last write wins.

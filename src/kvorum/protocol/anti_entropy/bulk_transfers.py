@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from kvorum.durations import DIFF_CLAIM, SHORT_CLAIM, TRANSFER_PAUSE
+from kvorum.base.durations import DIFF_CLAIM, SHORT_CLAIM, TRANSFER_PAUSE
 from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from kvorum.durations import LAG_PROBE_INTERVAL
+from kvorum.base.durations import LAG_PROBE_INTERVAL
 from kvorum.model.cluster.regions import working_region
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.anti_entropy.watermark import Watermark

@@ -42,7 +42,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Final, TypeAlias, TypeVar
 
-from kvorum.durations import DIFF_QUERY_WORK, RECHECK_DELAY
+from kvorum.base.durations import DIFF_QUERY_WORK, RECHECK_DELAY
+from kvorum.base.thresholds import BULK_RECORDS_MIN, BUSY_ROUNDS_MAX, REPAIR_BYTES_MAX
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.actions import HAND_OVER
@@ -68,7 +69,6 @@ from kvorum.protocol.replicas.scanner import READ_BYTES, BoundedScanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.scan_window import Scan
-from kvorum.thresholds import BULK_RECORDS_MIN, BUSY_ROUNDS_MAX, REPAIR_BYTES_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,

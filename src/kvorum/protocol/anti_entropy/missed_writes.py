@@ -13,10 +13,10 @@ diff finds all other differences by comparing records.
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
+from kvorum.base.thresholds import MISSED_KEYS_BYTES_MAX
 from kvorum.model.merkle import leaf_of
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
-from kvorum.thresholds import MISSED_KEYS_BYTES_MAX
 
 KEY_OVERHEAD_BYTES: Final = 80  # The memory that a remembered key takes beyond its length.
 # The total length of the keys that one query compares. Between regions, where round trips are slow,

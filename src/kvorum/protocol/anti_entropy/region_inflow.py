@@ -10,7 +10,7 @@ may not be the first owner. Its peers postpone their repairs in that range too.
 
 from collections.abc import Iterable
 
-from kvorum.durations import INFLOW_NOTICE_INTERVAL, SHORT_CLAIM, TRANSFER_PAUSE
+from kvorum.base.durations import INFLOW_NOTICE_INTERVAL, SHORT_CLAIM, TRANSFER_PAUSE
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.anti_entropy import RegionInflow
 

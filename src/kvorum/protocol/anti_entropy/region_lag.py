@@ -16,7 +16,7 @@ last report.
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvorum.durations import CURRENT_LAG, REGION_CONFIRMATION
+from kvorum.base.durations import CURRENT_LAG, REGION_CONFIRMATION
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.lag_monitor import LagMonitor, monitor_of
 from kvorum.protocol.anti_entropy.region_stream import RegionStream

@@ -3,7 +3,7 @@
 The writes themselves are sent by ``protocol/requests/cross_region_write.py``.
 """
 
-from kvorum.durations import REGION_CONFIRMATION
+from kvorum.base.durations import REGION_CONFIRMATION
 
 
 class RegionStream:

@@ -10,8 +10,8 @@ record that is sent by itself, as a large one is, is not sent again while it is 
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.overrides import override
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.shared_state import SharedState

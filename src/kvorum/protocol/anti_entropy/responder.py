@@ -10,7 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvorum.durations import DIFF_CLAIM, DIFF_QUERY_WORK
+from kvorum.base.durations import DIFF_CLAIM, DIFF_QUERY_WORK
+from kvorum.base.thresholds import BULK_RECORDS_MIN, REPAIR_BYTES_MAX
 from kvorum.model.merkle import LEAVES, entry_hash, hash_of_empty, leaf_of, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import Initiator
 from kvorum.protocol.anti_entropy.merkle_diff import (
@@ -33,7 +34,6 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import RECORD_READ, RECORD_SENT, RUN_RECEIVED
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import BULK_RECORDS_MIN, REPAIR_BYTES_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,

@@ -36,16 +36,16 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kvorum.backoff import Backoff, doubled_pause_us
-from kvorum.durations import (
+from kvorum.base.backoff import Backoff, doubled_pause_us
+from kvorum.base.durations import (
     DIFF_TIMEOUT,
     EARLY_ROUND_DELAY,
     INFLOW_NOTICE_INTERVAL,
     TRANSFER_PAUSE,
     VERIFY_DELAY,
 )
+from kvorum.base.overrides import override
 from kvorum.model.merkle import spans_of
-from kvorum.overrides import override
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.errors import (
     FAILURES,
     NOT_ALLOWED,
@@ -49,7 +50,6 @@ from kvorum.model.users import (
     rights_text,
 )
 from kvorum.model.users import Caller as Caller
-from kvorum.overrides import override
 from kvorum.protocol.caller_policy import CallerPolicy
 from kvorum.protocol.connections.audit import (
     BULK_ACCESS,

@@ -9,7 +9,7 @@ written when it did not apply to feeds must keep working.
 from functools import partial
 from typing import Final
 
-from kvorum.durations import LONG_POLL
+from kvorum.base.durations import LONG_POLL
 from kvorum.model.rate_limits import BYTES, WORK
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests

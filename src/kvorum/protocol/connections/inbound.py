@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.base.overrides import override
 from kvorum.errors import NOT_OWNER, OVERLOADED, Overloaded
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import OWNER
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Access, Caller
 from kvorum.protocol.connections.fair_queue import Backlog, FairQueue
 from kvorum.protocol.connections.input_pacing import PACED_BATCH_BYTES_MIN, InputPacing
@@ -61,7 +61,7 @@ from kvorum.wire.messages.retries import Progress
 from kvorum.wire.put_deadlines import time_to_start
 
 if TYPE_CHECKING:
-    from kvorum.config import NodeConfig
+    from kvorum.base.config import NodeConfig
     from kvorum.protocol.node import Node
 
 # A new connection counts as idle if the other side has not sent its ``Hello`` within this time.

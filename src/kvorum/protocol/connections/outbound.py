@@ -7,7 +7,7 @@ messages, and forwarded requests.
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import BATCH_RESPONSE, CONTROL, REJECT, SYNC_ACK, FrameInvalid

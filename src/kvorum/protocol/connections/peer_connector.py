@@ -27,13 +27,13 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.durations import HANDSHAKE_TIMEOUT, RECONNECT_PAUSE, STALLED_AFTER, WAITING_RETRY
+from kvorum.base.durations import HANDSHAKE_TIMEOUT, RECONNECT_PAUSE, STALLED_AFTER, WAITING_RETRY
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
 from kvorum.model.cluster.topology import Member
-from kvorum.overrides import override
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.environment import ClientChannel, PeerNetwork
 from kvorum.protocol.timers import Timer
-from kvorum.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
 from kvorum.wire.batch_client import RESPONSIVE, Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (

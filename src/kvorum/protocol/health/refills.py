@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from kvorum.durations import PEER_DAMAGE_SHOWN
+from kvorum.base.durations import PEER_DAMAGE_SHOWN
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import (
     encode_topology,

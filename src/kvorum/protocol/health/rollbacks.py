@@ -20,7 +20,7 @@ be current. That is no reason for a warning, but the node waits for the other ow
 
 import msgspec
 
-from kvorum.durations import WITNESS_WAIT
+from kvorum.base.durations import WITNESS_WAIT
 from kvorum.errors import Overloaded
 from kvorum.model.keyspace import KEY_ROLLBACK
 from kvorum.protocol.core import Core

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
 from kvorum.model.keyspace import KEY_ASIDE, SPACE_ASIDE
@@ -25,7 +26,6 @@ from kvorum.model.records.hint import (
 )
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import partition_key_of, record_of
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel

@@ -4,7 +4,7 @@ Requests hide such a disk, because the other replicas make up the quorum. It wou
 when another node stops.
 """
 
-from kvorum.durations import DISK_HUNG_AFTER
+from kvorum.base.durations import DISK_HUNG_AFTER
 from kvorum.protocol.shared_state import SharedState
 
 

@@ -12,7 +12,8 @@ An owner responds to a query only once the records that it reports are on its di
 from functools import partial
 from typing import Final
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
+from kvorum.base.thresholds import EVICTED_HINTS_MAX, HINT_BYTES_MAX
 from kvorum.model.records.record import LWW, order_of, record_flags, supersedes, values_offset
 from kvorum.model.records.stored_record import HEAD_BYTES, record_of
 from kvorum.protocol.hints.hint_store import Hints
@@ -20,7 +21,6 @@ from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
-from kvorum.thresholds import EVICTED_HINTS_MAX, HINT_BYTES_MAX
 from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 
 # No more hints are added to a query once their total size has reached this many bytes.

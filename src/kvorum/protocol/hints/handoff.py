@@ -21,10 +21,10 @@ If this node is the only owner, it stores them as ordinary records.
 
 from typing import Final, NamedTuple
 
-from kvorum.durations import HINT_CREDIT, HINT_OFFER_INTERVAL
+from kvorum.base.durations import HINT_CREDIT, HINT_OFFER_INTERVAL
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_HINTS, table_id_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.overrides import override
 from kvorum.protocol.actions import HAND_OVER
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,

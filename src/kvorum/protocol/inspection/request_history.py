@@ -7,7 +7,7 @@ be added up.
 from collections import deque
 from typing import Final
 
-from kvorum.counters import DURATION_BOUNDS, Counters, TableCounts
+from kvorum.base.counters import DURATION_BOUNDS, Counters, TableCounts
 from kvorum.wire.messages import Sample
 
 SAMPLE_SECONDS: Final = 10

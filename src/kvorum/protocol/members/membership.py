@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.durations import UNRESPONSIVE_AFTER
+from kvorum.base.durations import UNRESPONSIVE_AFTER
 from kvorum.model.cluster.member_status import MemberState, MemberStatus
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.failure_detector import FailureDetector

@@ -16,10 +16,10 @@ follower has confirmed the read, unless a live record was written into it in the
 from bisect import bisect_left, bisect_right
 from typing import Final
 
+from kvorum.base.thresholds import DEAD_RANGE_RECORDS, DEAD_RANGES_MAX
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas.record_store import RecordStore
-from kvorum.thresholds import DEAD_RANGE_RECORDS, DEAD_RANGES_MAX
 
 TABLES_MAX: Final = 64
 

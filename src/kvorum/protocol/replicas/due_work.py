@@ -32,8 +32,9 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import RUNNING_DUE_CALLS_MAX
 from kvorum.model.keyspace import SPACE_DUE, SPACE_HINTS, SPACE_RECORDS
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED, BackgroundScheduler, Task
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.replicas.due_index import EXAMINE, REAP, DueRow
@@ -41,7 +42,6 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import CHUNK_COST, ROWS_MAX, Scanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import RUNNING_DUE_CALLS_MAX
 
 # A handler receives a partition and some of its due rows. At once or later, it calls the third
 # argument with whether the pass should continue.

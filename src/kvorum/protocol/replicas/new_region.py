@@ -9,7 +9,7 @@ A request waits only once it has no other way to succeed. Each step has a time l
 requests are refused at once, because the other regions may be down for long.
 """
 
-from kvorum.durations import NEW_REGION_WAIT
+from kvorum.base.durations import NEW_REGION_WAIT
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA, Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.shared_state import SharedState

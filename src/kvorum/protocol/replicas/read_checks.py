@@ -19,6 +19,7 @@ checks.
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.base.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND
 from kvorum.model.consumers import consumer_of
 from kvorum.model.key_hashing import (
     SECOND_HASH_OFFSET,
@@ -37,7 +38,6 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed, Ranges, Rows
 from kvorum.storage.stored_keys import table_bound
 from kvorum.storage.write_buffer import WriteBuffer
-from kvorum.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND
 
 # Costs are in rows. Hashing or reading a row of up to 1 KiB costs one.
 SCAN_COST: Final = 8

@@ -28,7 +28,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
-from kvorum.durations import REAP_REPORT_WAIT
+from kvorum.base.durations import REAP_REPORT_WAIT
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import DAMAGED, NO_LOCAL_DOT, with_local_dot

@@ -11,7 +11,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import LATER, OK, STALE_GENERATION, ReplyHandler

@@ -24,6 +24,7 @@ from typing import Final
 
 from mypy_extensions import i64
 
+from kvorum.base.thresholds import AMENDMENT_WRITES, EXPIRED_DATA_GRACE_US
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range, table_id_of
 from kvorum.model.keyspace import KEY_AMENDMENT
 from kvorum.model.merkle import MerkleTrees
@@ -52,7 +53,6 @@ from kvorum.protocol.replicas.due_index import EXAMINE, EXPIRE, REAP, RETIRE, Du
 from kvorum.protocol.replicas.record_summary import encode_amendment
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
-from kvorum.thresholds import AMENDMENT_WRITES, EXPIRED_DATA_GRACE_US
 
 NOT_DUE: Final = -1  # Takes the place of a queue for a record that needs no work.
 # A record that is unreadable, or whose table is not known yet, is examined again after this time.

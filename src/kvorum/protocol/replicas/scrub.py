@@ -27,6 +27,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import BEYOND_DUE, KEY_SCRUB, SPACE_DUE
 from kvorum.model.merkle import (
@@ -38,7 +39,6 @@ from kvorum.model.merkle import (
     leaf_start,
     leaves_between,
 )
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.read_checks import WRONG_RECORDS

@@ -3,8 +3,8 @@
 from bisect import bisect_left
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.protocol.replicas.scanner import CHUNK_COST, READ_BYTES, Scanner
 from kvorum.protocol.replicas.table_stats import TableStatsIndex

@@ -12,6 +12,7 @@ change the counts. Likewise, any position at or after ``found_to`` may hold reco
 from operator import attrgetter
 from typing import Final
 
+from kvorum.base.thresholds import POSITIONS_MAX
 from kvorum.model.key_hashing import (
     SECOND_HASH_OFFSET,
     SPACE_HINTS,
@@ -26,7 +27,6 @@ from kvorum.protocol.replicas.table_positions import (
     key_at,
     prefix_of_bound,
 )
-from kvorum.thresholds import POSITIONS_MAX
 
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
 # Number of records that can be read sequentially in the time that one seek takes.

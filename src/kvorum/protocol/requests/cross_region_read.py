@@ -8,7 +8,7 @@ the client that it may miss acknowledged writes.
 
 from typing import TYPE_CHECKING
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import STALE_GENERATION, USE_LARGE_CONNECTION, ReplyHandler
 

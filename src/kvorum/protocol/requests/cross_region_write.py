@@ -12,8 +12,8 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.durations import TRANSFER_PAUSE
-from kvorum.overrides import override
+from kvorum.base.durations import TRANSFER_PAUSE
+from kvorum.base.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.requests.replica_set import RemoteReplica

@@ -16,8 +16,8 @@ from itertools import islice
 from struct import Struct
 from typing import Final
 
+from kvorum.base.thresholds import LIVE_PUTS_MAX, RETRY_WINDOW_MS
 from kvorum.protocol.requests.put_archive import Archive, PutCodec
-from kvorum.thresholds import LIVE_PUTS_MAX, RETRY_WINDOW_MS
 
 # One periodic sweep for expired puts examines up to this many clients and puts, or 1/128 of all
 # remembered puts if that is more. This exceeds the number of puts that arrive between two sweeps,

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
-from kvorum.durations import FREEZE_BACKLOG
+from kvorum.base.durations import FREEZE_BACKLOG
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.protocol.peer_queries import NoResponse

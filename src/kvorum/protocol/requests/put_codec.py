@@ -10,7 +10,7 @@ import marshal
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.version_writer import CreatedVersion
 from kvorum.protocol.requests.deduplication import PUT_FORWARDED

@@ -28,10 +28,10 @@ See sections 4.5 and 4.6 of the Dynamo paper.
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.model.quorum import ENOUGH, NEVER, moving_verdict, put_verdict
 from kvorum.model.records.merge import has_seen_write
 from kvorum.model.records.stored_record import record_of
-from kvorum.overrides import override
 from kvorum.protocol.replicas.version_writer import RETAINED_RECORD_BYTES_MAX, CreatedVersion
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (

@@ -34,13 +34,13 @@ from abc import abstractmethod
 from enum import Enum
 from typing import Final
 
-from kvorum.durations import PEER_WAIT, UNRESPONSIVE_AFTER
-from kvorum.fault_points import NO_FAULTS
+from kvorum.base.durations import PEER_WAIT, UNRESPONSIVE_AFTER
+from kvorum.base.fault_points import NO_FAULTS
+from kvorum.base.overrides import override
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.request_settings import RequestSettings
-from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION

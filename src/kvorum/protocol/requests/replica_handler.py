@@ -7,6 +7,7 @@ replaces it.
 
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import (
     SORT_KEY_OFFSET,
     is_in_record_space,
@@ -27,7 +28,6 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_local_dot,
 )
-from kvorum.overrides import override
 from kvorum.protocol.actions import READ, READ_QUORUM, WRITE
 from kvorum.protocol.disk_space import Write
 from kvorum.protocol.health.conditions import Conditions

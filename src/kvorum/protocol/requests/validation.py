@@ -6,7 +6,7 @@ determine the exact reason.
 
 from typing import Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, QUORUM_NOT_MET, TOO_LARGE, BadRequest, TooLarge
 from kvorum.model.consumers import is_late_receipt
 from kvorum.model.quorum import Resolution

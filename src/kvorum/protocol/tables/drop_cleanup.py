@@ -11,6 +11,7 @@ each record, because other tables' records lie in between.
 
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import (
     SECOND_HASH_OFFSET,
     SPACE_HINTS,
@@ -19,7 +20,6 @@ from kvorum.model.key_hashing import (
     table_id_of,
 )
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_SWEPT
-from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.record_store import RecordStore

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from kvorum.durations import DESCRIPTION_CACHE
+from kvorum.base.durations import DESCRIPTION_CACHE
 from kvorum.errors import Overloaded
 from kvorum.model.dynamodb_names import PREFIX, STORED_NAME_MAX
 from kvorum.model.tables import TableSettings

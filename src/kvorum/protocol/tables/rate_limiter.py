@@ -13,6 +13,7 @@ admitted once, and its further parts and its response may put the bucket into de
 from collections.abc import Callable
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.rate_limits import (
@@ -24,7 +25,6 @@ from kvorum.model.rate_limits import (
     limit_text,
 )
 from kvorum.model.token_bucket import TokenBucket
-from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.outcomes import count_refusal
 from kvorum.protocol.shared_state import SharedState

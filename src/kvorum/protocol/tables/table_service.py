@@ -27,8 +27,8 @@ from typing import Final
 
 import msgspec
 
-from kvorum.config import RECORD_BYTES
-from kvorum.durations import PEER_WAIT, QUERY_TIMEOUT
+from kvorum.base.config import RECORD_BYTES
+from kvorum.base.durations import PEER_WAIT, QUERY_TIMEOUT
 from kvorum.errors import (
     QUORUM_NOT_MET,
     UNKNOWN_TABLE,

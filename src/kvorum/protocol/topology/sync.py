@@ -14,6 +14,7 @@ the topology from that peer (``Gossip.fetch_topology``).
 from collections.abc import Iterable
 from typing import Final
 
+from kvorum.base.thresholds import DIFF_BASES_MAX
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.lost_regions import (
     diverged_lineage_text,
@@ -34,7 +35,6 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
-from kvorum.thresholds import DIFF_BASES_MAX
 from kvorum.wire.messages.gossip import TopologyDelta, TopologyPull, TopologyPush
 
 # Number of neighbors to which a node in a large cluster immediately pushes a new topology.

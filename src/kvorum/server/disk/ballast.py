@@ -17,7 +17,7 @@ from typing import Final
 
 import structlog
 
-from kvorum.operating_system import free_disk_bytes
+from kvorum.base.operating_system import free_disk_bytes
 from kvorum.storage.engines.compaction_space import BLOCK_BYTES
 from kvorum.storage.space import RESERVE_DIVISOR, SMALL_RESERVE_BYTES, SpaceMeter
 

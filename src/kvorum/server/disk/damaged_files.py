@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from kvorum.operating_system import free_disk_bytes, sync_directory
+from kvorum.base.operating_system import free_disk_bytes, sync_directory
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
 from kvorum.server.disk.ballast import BALLAST_FILE
 from kvorum.server.disk.datadir import STORE_FOLDER, engine_folder

@@ -12,16 +12,16 @@ import os
 from pathlib import Path
 from typing import Final
 
-from kvorum.config import NodeConfig
-from kvorum.errors import KvorumError, NotNow, SettingsInvalid
-from kvorum.model.cluster.topology import Member, Topology, encode_topology
-from kvorum.operating_system import (
+from kvorum.base.config import NodeConfig
+from kvorum.base.operating_system import (
     copies_on_write,
     disable_copy_on_write,
     file_system_type,
     has_file_open,
     sync_directory,
 )
+from kvorum.errors import KvorumError, NotNow, SettingsInvalid
+from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.crash_marker import CrashMarker
 from kvorum.server.disk.ballast import release_for_start

@@ -20,9 +20,9 @@ from statistics import median
 from time import perf_counter
 from typing import Final
 
-from kvorum.build_info import started_by
-from kvorum.config import NodeConfig
-from kvorum.operating_system import drop_cached_pages, sync_data
+from kvorum.base.build_info import started_by
+from kvorum.base.config import NodeConfig
+from kvorum.base.operating_system import drop_cached_pages, sync_data
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.disk.flush_threads import FlushThreads, Job

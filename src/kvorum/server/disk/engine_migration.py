@@ -17,10 +17,10 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.operating_system import sync_directory
 from kvorum.errors import SettingsInvalid
 from kvorum.model.keyspace import KEY_ENGINE, KEY_FLUSHED
-from kvorum.operating_system import sync_directory
 from kvorum.server.disk.datadir import (
     STORE_FOLDER,
     cannot_use,

@@ -4,8 +4,7 @@ import errno
 import os
 from typing import Final
 
-from kvorum.errors import InUse
-from kvorum.operating_system import (
+from kvorum.base.operating_system import (
     drop_cached_pages,
     flush_drive_cache,
     lock_file,
@@ -13,7 +12,8 @@ from kvorum.operating_system import (
     sync_directory,
     sync_file,
 )
-from kvorum.overrides import override
+from kvorum.base.overrides import override
+from kvorum.errors import InUse
 from kvorum.storage.filesystem import FileSystem, LogFile
 
 LOCK_FILE: Final = "lock"

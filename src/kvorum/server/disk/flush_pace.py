@@ -9,7 +9,7 @@ this applies only while the flush is on schedule to end before the next one is d
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.thresholds import FLUSH_CHUNK_RECORDS
+from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS
 
 WAIT_SECONDS_TARGET: Final = 0.010
 # Smaller chunks would consist mostly of the pages that every commit writes.

@@ -24,7 +24,7 @@ from typing import Final
 
 import structlog
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
 from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.server.disk.flush_pace import FlushPace
 from kvorum.storage.engine import EngineFailed, EngineFull, Ranges

@@ -17,7 +17,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.operating_system import lock_file
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.key_hashing import TABLE_ID_BYTES, TABLE_ID_OFFSET
@@ -31,7 +32,6 @@ from kvorum.model.keyspace import (
     SPACE_TABLES,
 )
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableSettings
-from kvorum.operating_system import lock_file
 from kvorum.server.disk.datadir import STORE_FOLDER, cannot_use, has_data, used_folder
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder

@@ -11,9 +11,9 @@ from threading import Thread
 from time import monotonic_ns
 from typing import Final
 
-from kvorum.counters import Counters
+from kvorum.base.counters import Counters
+from kvorum.base.operating_system import disk_reads
 from kvorum.model.keyspace import SPACE_DUE, SPACE_LOG
-from kvorum.operating_system import disk_reads
 from kvorum.server.disk.flush_threads import CallLoop, Job
 from kvorum.storage.prefetch import FAILED, OnRead, Prefetcher, Wait
 from kvorum.storage.scan_window import Scan

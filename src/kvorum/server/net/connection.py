@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.config import NodeConfig
-from kvorum.overrides import override
+from kvorum.base.config import NodeConfig
+from kvorum.base.overrides import override
 from kvorum.protocol.connections.inbound import InboundSession, InboundSessions
 from kvorum.protocol.connections.session import LARGE_FRAME as LARGE_FRAME
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection

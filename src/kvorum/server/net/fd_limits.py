@@ -10,8 +10,8 @@ from typing import Final, Protocol
 
 import structlog
 
+from kvorum.base.operating_system import raise_open_files_limit
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import raise_open_files_limit
 
 # File descriptors reserved for the write-ahead log, the engine, the event loop, listening sockets
 # and briefly opened files.

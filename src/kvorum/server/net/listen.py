@@ -13,11 +13,11 @@ from typing import Final, cast
 
 import structlog
 
+from kvorum.base.operating_system import bind_server_socket, enable_keepalive
 from kvorum.client.net.addresses import Address
 from kvorum.errors import InUse, NotNow, SettingsInvalid
 from kvorum.model.cluster.host_checks import is_loopback, is_wildcard
 from kvorum.model.cluster.topology import Member
-from kvorum.operating_system import bind_server_socket, enable_keepalive
 from kvorum.server.net.fd_limits import OpenFiles
 
 BACKLOG: Final = 1024

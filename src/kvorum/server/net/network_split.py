@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, cast
 
+from kvorum.base.overrides import override
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Member
-from kvorum.overrides import override
 from kvorum.server.net.outbound import OutboundConnection, OutgoingPeers
 from kvorum.server.node_driver import NodeDriver
 

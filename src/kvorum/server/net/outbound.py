@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.durations import HANDSHAKE_TIMEOUT
+from kvorum.base.overrides import override
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Unreachable
-from kvorum.durations import HANDSHAKE_TIMEOUT
 from kvorum.model.cluster.topology import Member
-from kvorum.overrides import override
 from kvorum.protocol.connections.outbound import open_session
 from kvorum.protocol.connections.peer_connector import Connector, PeerConnections
 from kvorum.protocol.connections.session import SessionConnection

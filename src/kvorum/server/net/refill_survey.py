@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.durations import REFILL_SURVEY_INTERVAL
 from kvorum.client.net.tls import node_of
-from kvorum.durations import REFILL_SURVEY_INTERVAL
 from kvorum.model.cluster.node_names import certifies
 from kvorum.model.cluster.topology import Member
 from kvorum.protocol.health.survey import Outcome_co, Survey

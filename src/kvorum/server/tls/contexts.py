@@ -5,9 +5,9 @@ import ssl
 from contextlib import suppress
 from typing import Final
 
+from kvorum.base.operating_system import private_file
 from kvorum.client.net.credentials import blocks_in
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import private_file
 from kvorum.server.tls import certificates
 from kvorum.server.tls.peer_trust import PROOF_PROTOCOL
 

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from time import monotonic, monotonic_ns
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from kvorum.base.overrides import override
 from kvorum.client.net.tls import PlaintextPeer, TlsFailed, TlsStream
 from kvorum.model.cluster.node_names import certifies
-from kvorum.overrides import override
 from kvorum.server.logging_setup import log_traceback
 from kvorum.server.net.connection import FrameConnection
 from kvorum.server.tls.certificates import is_signed_by

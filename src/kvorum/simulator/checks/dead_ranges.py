@@ -9,10 +9,10 @@ new range with the true records, including those that a damaged engine hides.
 
 from typing import TYPE_CHECKING
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_RECORDS, table_id_of
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import partition_key_of, record_offset
-from kvorum.overrides import override
 from kvorum.simulator.observer import SimulationObserver
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 from kvorum.client.changes import Change
 from kvorum.errors import KvorumError
 from kvorum.model.key_hashing import engine_key
 from kvorum.simulator.exemptions import Exemption
-from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World

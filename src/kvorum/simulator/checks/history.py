@@ -9,6 +9,7 @@ has destroyed. ``key_history.py`` has the history of a single key.
 from functools import partial
 from typing import TYPE_CHECKING
 
+from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key, table_id_of
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
@@ -16,7 +17,6 @@ from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
 from kvorum.model.records.merge import dot_set_of, lacks_data, values_by_dot
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
-from kvorum.overrides import override
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.simulator.checks.dead_ranges import DeadRangeChecker
 from kvorum.simulator.checks.hint_bounds import check_hint_bounds

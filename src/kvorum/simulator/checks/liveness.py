@@ -34,9 +34,9 @@ The limit applies to the default durations, and grows with scaled ones.
 
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
-from kvorum.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT
 from kvorum.errors import QuorumNotMet
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.simulator.checks.refused_writes import RefusedWriteChecker
 from kvorum.simulator.checks.request_counts import RequestCounts
 from kvorum.simulator.observer import SimulationObserver

@@ -15,8 +15,8 @@ retries after a timeout if the plan's delays are long enough to cause one.
 from random import Random
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import Put
-from kvorum.config import NodeConfig
 from kvorum.errors import (
     KvorumError,
     Overloaded,

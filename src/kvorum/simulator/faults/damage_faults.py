@@ -8,6 +8,7 @@ from functools import wraps
 from random import Random
 from typing import Final
 
+from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.quorum import Resolution
@@ -18,7 +19,6 @@ from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.simulation import World
 from kvorum.storage.expected_rows import FIRST_STATE_KEY
 from kvorum.storage.wal_replay import segment_number
-from kvorum.thresholds import CHECKED_ROWS_PER_SECOND
 
 Strike = Callable[[Machine, SimulatedEngine, Random], str]
 ROWS_MAX: Final = 3

@@ -9,12 +9,12 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.model.cluster.regions import region_from_text, region_name
 from kvorum.model.cluster.topology import decode_topology
-from kvorum.overrides import override
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.refusal_causes import RefusalCause
 from kvorum.simulator.runtime.machine import Machine

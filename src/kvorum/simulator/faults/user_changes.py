@@ -10,12 +10,12 @@ TLS itself is not simulated. Instead, the simulated network knows which host ope
 
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.ops.control_requests import ControlRequest, make_user_change
 from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import OWNER, AccessLevel, key_of
-from kvorum.overrides import override
 from kvorum.simulator.checks.users import COVERING, UserChecks, UserEdit, UserKey
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.workloads.key_value import SimulatedClient

@@ -12,8 +12,8 @@ from typing import Final
 
 from msgspec import structs
 
-from kvorum.config import NodeConfig
-from kvorum.fault_points import POINTS
+from kvorum.base.config import NodeConfig
+from kvorum.base.fault_points import POINTS
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 

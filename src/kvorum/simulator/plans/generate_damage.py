@@ -4,10 +4,10 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+from kvorum.base.thresholds import CHECKED_LEAF_ROWS
 from kvorum.simulator.plans.generate import OUTSIDE, draw_fault
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.plan import Plan
-from kvorum.thresholds import CHECKED_LEAF_ROWS
 
 DAMAGE: Final = ("hidden_rows", "old_rows", "unreadable_range", "lost_log_end")
 WEIGHTS: Final = (3, 3, 1, 2)

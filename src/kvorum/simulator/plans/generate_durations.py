@@ -1,11 +1,18 @@
-"""Scales the durations of ``kvorum.durations`` in a plan, so that timers fire in other orders."""
+"""Scales the durations of ``base/durations.py`` in a plan, so that timers fire in other orders."""
 
 from collections.abc import Mapping
 from dataclasses import replace
 from random import Random
 from typing import Final
 
-from kvorum.durations import PERCENT_MAX, PERCENT_MIN, ROUND_TRIPS, SCALABLE, broken_rules, scaled
+from kvorum.base.durations import (
+    PERCENT_MAX,
+    PERCENT_MIN,
+    ROUND_TRIPS,
+    SCALABLE,
+    broken_rules,
+    scaled,
+)
 from kvorum.simulator.plans.plan import Plan
 
 SCALED_SEEDS_SHARE: Final = 1 / 3

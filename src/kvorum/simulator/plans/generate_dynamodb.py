@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import structs
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.simulator.plans.generate import INSIDE, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.generate_thresholds import with_small_logs

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import INSIDE, draw_fault, draw_plan
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, TablePlan

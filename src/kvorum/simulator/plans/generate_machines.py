@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import structs
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import (
     INSIDE,

@@ -8,7 +8,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import INSIDE, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_forgetting import OUTAGES

@@ -3,11 +3,11 @@
 from random import Random
 from typing import Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import REPAIR_BYTES_MAX
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import draw_fault
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
-from kvorum.thresholds import REPAIR_BYTES_MAX
 
 DISK_BYTES: Final = 1 << 20
 RESERVE_BYTES: Final = DISK_BYTES // 8

@@ -1,4 +1,4 @@
-"""Lowers the thresholds of ``kvorum.thresholds`` in a plan, so that its workload crosses them."""
+"""Lowers the thresholds of ``base/thresholds.py`` in a plan, so that its workload crosses them."""
 
 from dataclasses import replace
 from random import Random
@@ -6,8 +6,7 @@ from typing import Final
 
 from msgspec import structs
 
-from kvorum.simulator.plans.plan import Plan, PlannedFault
-from kvorum.thresholds import (
+from kvorum.base.thresholds import (
     CONSTANTS,
     RAFT_LOG_BYTES,
     REMEMBERED_PUTS_MAX,
@@ -15,6 +14,7 @@ from kvorum.thresholds import (
     RETENTION_US,
     THRESHOLDS,
 )
+from kvorum.simulator.plans.plan import Plan, PlannedFault
 
 # Each plan lowers one of these shares of the thresholds.
 LOWERED_SHARES: Final = (0.0, 0.2, 0.5, 0.8)

@@ -12,7 +12,7 @@ All times and durations are in microseconds, and the field names are the keys of
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 
 SECOND: Final = 1_000_000
@@ -87,9 +87,10 @@ class Plan:
     config: NodeConfig = field(default_factory=NodeConfig)
     freeze_bytes: int = 1 << 20
     limit_bytes: int = 4 << 20
-    # Other values for the constants in ``kvorum.thresholds``, by name.
+    # Other values for the constants in ``kvorum.base.thresholds``, by name.
     thresholds: dict[str, int] = field(default_factory=dict)
-    # Other values for those in ``kvorum.durations``, by name, as percentages of their defaults.
+    # Other values for those in ``kvorum.base.durations``, by name, as percentages of their
+    # defaults.
     durations: dict[str, int] = field(default_factory=dict)
     # The minimum network delay.
     delay: int = 1_000

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.config import NodeConfig, check_config
-from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
+from kvorum.base.config import NodeConfig, check_config
+from kvorum.base.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
+from kvorum.base.fault_points import POINTS
+from kvorum.base.thresholds import CONSTANTS
 from kvorum.errors import SettingsInvalid
-from kvorum.fault_points import POINTS
 from kvorum.model.cluster.topology import MEMBER_NAME, ZONE_NAME
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.restore_points import TABLES
@@ -29,7 +30,6 @@ from kvorum.simulator.plans.plan import (
     PlannedWork,
     TablePlan,
 )
-from kvorum.thresholds import CONSTANTS
 
 DROP: Final = "drop"
 

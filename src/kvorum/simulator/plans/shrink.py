@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.simulator.plans.generate_durations import rules_broken_by
 from kvorum.simulator.plans.plan import SECOND, Plan
 from kvorum.simulator.run import STARTUP_US, Result, run_plan

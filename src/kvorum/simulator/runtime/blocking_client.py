@@ -6,12 +6,12 @@ While a call waits, it runs the simulation's events. It must therefore not be ma
 from collections.abc import Iterable
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
 from kvorum.client.ops.requests import Call, Put
 from kvorum.client.runtime.interface import Runtime
 from kvorum.client.runtime.turns import Signal
 from kvorum.client.sync_client import Client
-from kvorum.overrides import override
 from kvorum.simulator.progress import Progress
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import IoAdapter
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
-from kvorum.overrides import override
 from kvorum.simulator.runtime.client_world import ClientWorld
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
 

@@ -7,7 +7,7 @@ same as in the real server (``protocol/connections``).
 
 from typing import TYPE_CHECKING
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.connections.outbound import open_session
 from kvorum.protocol.connections.peer_connector import Connector, PeerConnections

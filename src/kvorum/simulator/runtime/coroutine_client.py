@@ -4,11 +4,11 @@ import types
 from collections.abc import Coroutine, Generator, Iterable
 from typing import Any
 
+from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
 from kvorum.client.ops.requests import Put
 from kvorum.client.runtime.async_interface import AsyncRuntime
 from kvorum.client.runtime.turns import Signal
-from kvorum.overrides import override
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 
 

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvorum.durations import REFILL_SURVEY_INTERVAL
+from kvorum.base.durations import REFILL_SURVEY_INTERVAL
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER, Repair, RepairState
 from kvorum.protocol.health.survey import Survey
 from kvorum.protocol.health.verdict import Reason

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final, NamedTuple
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.filesystem import FileSystem, LogFile
 
 # The largest run of zeros that a power loss leaves in the middle of a file.

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.tables.maintenance import Maintenance
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.simulator.plans.plan import SECOND
 

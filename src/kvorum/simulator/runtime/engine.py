@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.overrides import override
 from kvorum.model.keyspace import (
     BEYOND_HINTS,
     KEY_SUMMARY,
@@ -10,7 +11,6 @@ from kvorum.model.keyspace import (
     SPACE_LOG,
     SPACE_RECORDS,
 )
-from kvorum.overrides import override
 from kvorum.protocol.replicas.record_summary import STALE_LEAVES
 from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, EngineStats, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine

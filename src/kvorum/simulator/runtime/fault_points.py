@@ -1,6 +1,6 @@
 """Triggers the fault points in the node's code during a simulation.
 
-``kvorum.fault_points`` lists all fault points, and the plan enables some of them. While the
+``kvorum.base.fault_points`` lists all fault points, and the plan enables some of them. While the
 workload runs, an enabled point triggers with a probability of one in four each time it is reached.
 Each pair of a point and a machine has its own random generator, so enabling one point does not
 change the choices of another. A node that crashes at a fault point, or needs a restart after it, is
@@ -9,8 +9,8 @@ restarted after a pause.
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.fault_points import Faults
-from kvorum.overrides import override
+from kvorum.base.fault_points import Faults
+from kvorum.base.overrides import override
 from kvorum.simulator.runtime.process import ProcessDied
 
 if TYPE_CHECKING:

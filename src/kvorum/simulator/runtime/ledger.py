@@ -10,7 +10,7 @@ from collections.abc import Hashable
 from enum import Flag, auto
 from typing import Final, NamedTuple
 
-from kvorum.durations import WITNESS_WAIT
+from kvorum.base.durations import WITNESS_WAIT
 
 
 class Cause(Flag):

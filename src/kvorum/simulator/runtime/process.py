@@ -16,14 +16,14 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.overrides import override
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
 from kvorum.protocol.connections.session import RefusedWrites

@@ -24,11 +24,11 @@ from kvorum.backup.manifest import read_manifest
 from kvorum.backup.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
+from kvorum.base.overrides import override
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
-from kvorum.overrides import override
 from kvorum.simulator.allowances import SETTLE_US
 from kvorum.simulator.checks.backups import FinishedBackup
 from kvorum.simulator.checks.convergence import record_at

@@ -5,7 +5,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.streams.operations import ITERATOR_SECONDS
 from kvorum.model.rate_limits import REQUESTS

@@ -5,6 +5,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from kvorum.base.thresholds import RAFT_LOG_BYTES
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError
 from kvorum.features.atomic.requests import OUTCOME_FORGOTTEN
@@ -13,7 +14,6 @@ from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.simulation import World
-from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 T = TypeVar("T")

@@ -12,12 +12,12 @@ from typing import Final
 
 from kvorum.backup.restore import Restore
 from kvorum.backup.state import BackupState
+from kvorum.base.retry import PROGRESS_TIMEOUT_SECONDS
 from kvorum.errors import KvorumError, SettingsInvalid
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.model.records.crdt_counter import is_cleared
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import Value, split_values
-from kvorum.retry import PROGRESS_TIMEOUT_SECONDS
 from kvorum.simulator.allowances import SETTLE_US
 from kvorum.simulator.checks.backups import FinishedBackup, earlier_additions, is_missing_wrongly
 from kvorum.simulator.checks.convergence import record_at

@@ -6,12 +6,12 @@ handle a trim like the KCL, which starts over only if GetShardIterator reports i
 
 from typing import Final
 
+from kvorum.base.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.dynamodb_calls import STREAMED
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
-from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 
 TRIMMED: Final = "TrimmedDataAccessException"
 # An upper bound on the Raft entries that one successful call leaves on a node.

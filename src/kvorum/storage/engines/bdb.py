@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from berkeleydb import db
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.engine import (
     SCAN_BYTES,
     Capabilities,

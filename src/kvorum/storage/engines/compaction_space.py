@@ -5,7 +5,7 @@ import shutil
 from contextlib import suppress
 from typing import Final
 
-from kvorum.operating_system import free_disk_bytes
+from kvorum.base.operating_system import free_disk_bytes
 from kvorum.storage.engine import EngineFull
 
 SPARE_BYTES: Final = 256 << 20  # This much is left for the write-ahead log and for flushes.

@@ -10,7 +10,7 @@ import os
 from struct import error as struct_error
 from typing import Final
 
-from kvorum.operating_system import disable_read_ahead, read_cached
+from kvorum.base.operating_system import disable_read_ahead, read_cached
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.engines.lmdb_file_check import (
     BRANCH,

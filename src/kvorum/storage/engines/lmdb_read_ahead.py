@@ -15,7 +15,7 @@ from operator import itemgetter
 from struct import error as struct_error
 from typing import Final
 
-from kvorum.operating_system import disable_read_ahead, read_ahead
+from kvorum.base.operating_system import disable_read_ahead, read_ahead
 from kvorum.storage.engine import EngineFailed, Ranges
 from kvorum.storage.engines.lmdb_file_check import (
     BRANCH,

@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.engine import SCAN_BYTES, Capabilities, Engine, EngineStats, Ranges, Rows
 from kvorum.storage.sorted_keys import SortedKeys
 

@@ -28,7 +28,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import pymysql
 from pymysql.cursors import SSCursor
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.engine import (
     MAX_KEY_BYTES,
     SAMPLE,

@@ -21,7 +21,7 @@ from struct import Struct
 from threading import Lock
 from typing import ClassVar, Final
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.storage.engine import (
     RECOVERY_ADVICE,
     SAMPLE,

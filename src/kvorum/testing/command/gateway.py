@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.errors import InUse, KvorumError
-from kvorum.overrides import override
 from kvorum.testing.command.forwarding import Connection, Request, Response, Send, end_to_end
 from kvorum.testing.command.worker_nodes import NO_WORKER, WorkerNodes
 

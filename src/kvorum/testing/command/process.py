@@ -10,8 +10,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Final, NamedTuple
 
+from kvorum.base.operating_system import is_in_foreground
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import is_in_foreground
 from kvorum.testing.dynamodb import UNSET_VARIABLES, variables_for
 
 PRELOAD: Final = Path(__file__).with_name("preload.cjs")

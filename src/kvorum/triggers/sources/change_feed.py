@@ -3,13 +3,13 @@
 from contextlib import suppress
 from typing import Any, Final
 
+from kvorum.base.durations import OVERTIME
+from kvorum.base.overrides import override
 from kvorum.client.arguments import BYTES, Codec
 from kvorum.client.changes import Batch, make_changes_request
 from kvorum.client.sync_client import Client
-from kvorum.durations import OVERTIME
 from kvorum.errors import QuorumNotMet, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES
-from kvorum.overrides import override
 from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import SourceTable
 from kvorum.triggers.sources.idle_watch import IdleWatch

@@ -6,13 +6,13 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import JSON
 from kvorum.client.dynamodb import DynamoRequest, error_of
 from kvorum.client.follow.requests import make_list_request
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, ChangesLost
 from kvorum.model.tables import LEASES
-from kvorum.overrides import override
 from kvorum.triggers.event import Event
 from kvorum.triggers.log import logger
 from kvorum.triggers.source_table import SourceTable, find_table

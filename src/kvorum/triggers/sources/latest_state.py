@@ -9,6 +9,7 @@ from collections import deque
 from itertools import islice
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import Codec
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.follow.worker import Worker
@@ -16,7 +17,6 @@ from kvorum.client.locks.renewal import Renewal
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, LockLost
 from kvorum.model.quorum import Resolution
-from kvorum.overrides import override
 from kvorum.triggers.event import Event, RecordKey
 from kvorum.triggers.log import logger
 from kvorum.triggers.source_table import SourceTable

@@ -6,13 +6,13 @@ Such a trigger has a lease, whose payload is the position. A former holder canno
 from abc import abstractmethod
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import Codec
 from kvorum.client.locks.lease import Lease
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, UnknownTable
 from kvorum.model.tables import DEAD_LETTERS, LEASES
 from kvorum.model.trigger_state import state_key
-from kvorum.overrides import override
 from kvorum.triggers.log import logger
 from kvorum.triggers.source_table import SourceTable, find_table
 from kvorum.triggers.sources.source import LEASE_TTL_US, WAIT_US, Source, Start

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from datetime import datetime
 
+from kvorum.base.overrides import override
 from kvorum.model.tables import DEAD_LETTERS
-from kvorum.overrides import override
 from kvorum.triggers.dead_letters import FORCED, DeadLetter, DeadLetters, read_letters
 from kvorum.triggers.event import Event, RecordKey
 from kvorum.triggers.log import logger

@@ -25,11 +25,11 @@ and sort key:
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.base.overrides import override
 from kvorum.client.sync_client import Client
 from kvorum.errors import UnknownTable
 from kvorum.model.tables import DEAD_LETTERS
 from kvorum.model.trigger_state import state_key
-from kvorum.overrides import override
 
 # The groups of records. The rest of a large dead letter is in a group of its own, ``#ID``.
 LETTERS: Final = ""

@@ -10,7 +10,7 @@ import ssl
 import time
 from typing import Any
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 
 class DeadlineSocket:

@@ -6,8 +6,8 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.errors import TRANSIENT_ERRORS, BadRequest, Later
-from kvorum.overrides import override
 from kvorum.triggers.event import Event
 from kvorum.triggers.sources.source import Source
 from kvorum.triggers.targets.target import Target, Unavailable, text_of

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, UndecodableValue
-from kvorum.overrides import override
 from kvorum.triggers.event import Event
 from kvorum.triggers.sources.source import Source
 from kvorum.triggers.targets.event_filter import Predicate

@@ -23,8 +23,8 @@ import time
 from http.client import HTTPResponse
 from typing import Any, Final
 
+from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Later
-from kvorum.overrides import override
 from kvorum.triggers.log import logger
 from kvorum.triggers.targets.http_endpoint import QUOTED_BYTES, UNAVAILABLE, HttpEndpoint, TargetUrl
 from kvorum.triggers.targets.lambda_handler import LambdaFunction

@@ -13,8 +13,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum.operating_system import main_thread_interrupter
-from kvorum.overrides import override
+from kvorum.base.operating_system import main_thread_interrupter
+from kvorum.base.overrides import override
 from kvorum.triggers.event import Event
 from kvorum.triggers.targets.target import Target
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.overrides import override
 from kvorum.errors import Later
-from kvorum.overrides import override
 from kvorum.triggers.event import Event
 from kvorum.triggers.sources.source import Source
 from kvorum.triggers.targets.http_endpoint import QUOTED_BYTES, UNAVAILABLE, HttpEndpoint, TargetUrl

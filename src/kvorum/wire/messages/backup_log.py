@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from kvorum.durations import LONG_POLL_HEDGE
-from kvorum.overrides import override
+from kvorum.base.durations import LONG_POLL_HEDGE
+from kvorum.base.overrides import override
 from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 

@@ -13,7 +13,7 @@ from typing import ClassVar
 
 import msgspec
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 
 class Message(msgspec.Struct, array_like=True, tag_field="t", gc=False):

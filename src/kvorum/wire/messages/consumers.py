@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, LongPoll, Message, ReadRequest
 
 CANDIDATES_MAX: Final = 1000  # The highest ``limit`` of a ``CandidatesQuery``.

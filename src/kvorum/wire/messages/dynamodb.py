@@ -1,6 +1,6 @@
 """Messages of the DynamoDB API: calls on the native port, and queries between nodes."""
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, Message
 
 

@@ -4,9 +4,9 @@ Members report their progress to the planner (``features/rebalancing/controller.
 tools and joining nodes connect as clients, and can send a membership change to any node.
 """
 
-from kvorum.durations import MEMBER_CHANGE_HEDGE
+from kvorum.base.durations import MEMBER_CHANGE_HEDGE
+from kvorum.base.overrides import override
 from kvorum.model.cluster.topology import Word
-from kvorum.overrides import override
 from kvorum.wire.messages.base import ChangeRequest, ClientAnswer, Message
 
 

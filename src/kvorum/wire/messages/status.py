@@ -203,7 +203,7 @@ class StatusAnswer(ClientAnswer, tag=30):
     # All other members. Empty if this node has stopped serving because its region was declared
     # lost.
     peers: list[PeerStatus]
-    counters: dict[str, int]  # The counters of ``counters.py``, by name.
+    counters: dict[str, int]  # The counters of ``base/counters.py``, by name.
     operations: list[OperationStatus] = []  # Only operations that have occurred are listed.
     # The number of deleted or expired records that are waiting to be removed for good.
     deletes_noted: int = 0

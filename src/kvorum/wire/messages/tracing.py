@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 from kvorum.wire.messages.base import ChangeRequest, ClientAnswer
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from kvorum.build_info import is_pure
+from kvorum.base.build_info import is_pure
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.cluster.status import _equality_text, _software_text, _tables_text
 from kvorum.client.inspection_results import TableDescription

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum import Client, Overloaded
+from kvorum.base.thresholds import CHANGES_PAGE_BYTES
 from kvorum.features.follow import backlog
 from kvorum.model.trigger_state import state_key
 from kvorum.testing import Cluster
-from kvorum.thresholds import CHANGES_PAGE_BYTES
 from kvorum.triggers import run_trigger
 from kvorum.triggers.source_table import find_table
 from tests.support.command_line import Terminal, connect_commands_to

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.cli.node.join import (
     JoinOptions,
     _beside_neighbors,
@@ -12,7 +13,6 @@ from kvorum.cli.node.join import (
     joined_topology,
     warn_of_ignored_join_options,
 )
-from kvorum.config import NodeConfig
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.server.disk.datadir import TOPOLOGY_FILE, open_data

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.config import NodeConfig
 from kvorum.cli.node.machine_plan import MachineOptions, is_machine, plan_machine
 from kvorum.client.net.addresses import Address
-from kvorum.config import NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.topology import Member, Topology, encode_topology, make_topology

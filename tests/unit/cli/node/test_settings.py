@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.base.config import MEANINGS, NodeConfig
 from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.main import run
 from kvorum.cli.node.settings import read_config, read_topology, write_atomically
-from kvorum.config import MEANINGS, NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, encode_topology, make_topology
 from tests.support.fakes.fake_node import FakeNode

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.base.durations import CLIENT_TIMEOUT
 from kvorum.client.core.connection_pool import (
     CONNECT_TIMEOUT_US,
     NEXT_ADDRESS_DELAY_US,
@@ -13,7 +14,6 @@ from kvorum.client.ops.control_requests import (
     make_drop_table,
     make_status_request,
 )
-from kvorum.durations import CLIENT_TIMEOUT
 from kvorum.errors import (
     OUT_OF_TIME,
     UNKNOWN_TABLE,

@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvorum.base.durations import TRANSFER_PAUSE
 from kvorum.client.core.repeat_budget import WASTE_MEMORY_US, RepeatBudget
 from kvorum.client.ops.requests import make_put
-from kvorum.durations import TRANSFER_PAUSE
 from kvorum.wire.messages.retries import Progress
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, everywhere, only
 

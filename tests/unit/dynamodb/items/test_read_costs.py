@@ -4,7 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.thresholds import SKIPPED_MAX
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import page_builder
 from kvorum.dynamodb.items.pagination import POSITION
@@ -17,7 +18,6 @@ from kvorum.dynamodb.tables import due_cleanup
 from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.protocol.replicas.due_index import CONFIRM
 from kvorum.protocol.requests import range_chunks
-from kvorum.thresholds import SKIPPED_MAX
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.dynamodb import DynamoNode, defined, index, refused, stored_values, table
 from tests.support.fakes.scanned_rows import scanned_rows

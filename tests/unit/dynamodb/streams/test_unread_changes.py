@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import STREAM_START_MARGIN
+from kvorum.base.durations import STREAM_START_MARGIN
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft import history, retention
 from kvorum.features.atomic.raft.entry import log_key

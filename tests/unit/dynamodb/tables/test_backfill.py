@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER, DESCRIPTION_CACHE
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER, DESCRIPTION_CACHE
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
 from kvorum.dynamodb.runtime import Steps

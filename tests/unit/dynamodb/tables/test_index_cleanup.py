@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.dynamodb.items import index_reads, transactions

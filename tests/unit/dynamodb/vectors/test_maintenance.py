@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from kvorum.durations import INDEX_CONFIRM_AFTER
+from kvorum.base.durations import INDEX_CONFIRM_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import RELEASE_ENTRY, encode, tokens_of
 from kvorum.dynamodb.store import catalog

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvorum
+from kvorum.base.thresholds import RETENTION_US
 from kvorum.client.changes import make_changes_request
 from kvorum.features.atomic.change_reader import SUCCESSOR_WAIT_US
 from kvorum.features.atomic.feature import AtomicTables
@@ -12,7 +13,6 @@ from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.testing import Cluster
-from kvorum.thresholds import RETENTION_US
 from kvorum.wire.messages import ROLE_CONTROL
 from kvorum.wire.messages.changes import GONE, NOW
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from kvorum.base.thresholds import OCCUPIED_MAX
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US, Occupancy
 from kvorum.features.rebalancing.transitions import successor_of
-from kvorum.thresholds import OCCUPIED_MAX
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from tests.support.fakes.announcements import learn_peer

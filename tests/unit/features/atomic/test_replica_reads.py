@@ -3,11 +3,11 @@
 import pytest
 from xxhash import xxh3_64_digest
 
+from kvorum.base.thresholds import REPLICA_READ_BYTES, TRACKED_TABLES_MAX
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import MUST_READ
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
 from kvorum.features.atomic.raft.entry import log_key
-from kvorum.thresholds import REPLICA_READ_BYTES, TRACKED_TABLES_MAX
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery
 from kvorum.wire.scan_result import decode_scan_result

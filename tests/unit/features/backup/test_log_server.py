@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.thresholds import WAL_PAGE_BYTES
 from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.features.backup.log_server import READERS_MAX
 from kvorum.model.keyspace import KEY_NOTE_REAPED, KEY_NOTE_SKIPPED, SPACE_HINTS
@@ -12,7 +13,6 @@ from kvorum.model.records.hint import Hint
 from kvorum.storage.wal_records import Logged, decode_frames
 from kvorum.storage.wal_replay import FRAME_HEADER_BYTES, WalCorrupt
 from kvorum.storage.wal_retention import FREE_BYTES_MIN, RETAINED_PREFIX
-from kvorum.thresholds import WAL_PAGE_BYTES
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup_log import LogAnswer, LogQuery, LogState
 from tests.support.fakes.recording import OneNode

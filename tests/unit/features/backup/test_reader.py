@@ -5,13 +5,13 @@ from operator import xor
 
 import pytest
 
+from kvorum.base.thresholds import BACKUP_PAGE_ROWS
 from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.features.backup.last_backup import LastBackup
 from kvorum.features.backup.reader import PAGES_MAX
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, local_dot_of
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
 from tests.support.fakes.recording import OneNode, RecordingPort

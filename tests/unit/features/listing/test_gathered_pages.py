@@ -2,12 +2,12 @@
 
 import pytest
 
+from kvorum.base.durations import SCAN_TIMEOUT
+from kvorum.base.thresholds import RECORD_PAGE_BYTES
 from kvorum.client.ops.requests import decode_found
-from kvorum.durations import SCAN_TIMEOUT
 from kvorum.features.listing import page_parts
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.messages.record_pages import (
     PagePartsQuery,
     PagePartsResponse,

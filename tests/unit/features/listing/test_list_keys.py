@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from kvorum.durations import SCAN_TIMEOUT
+from kvorum.base.durations import SCAN_TIMEOUT
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
 from kvorum.features.listing.key_scans import EXAMINED_MAX
 from kvorum.features.listing.list_keys import LISTINGS_MAX, KeyListing

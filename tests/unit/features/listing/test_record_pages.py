@@ -3,15 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.durations import CHECK_TIMEOUT
+from kvorum.base.thresholds import LISTED_RECORD_BYTES, RECORD_PAGE_BYTES
 from kvorum.client.ops.requests import decode_found
-from kvorum.durations import CHECK_TIMEOUT
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
 from kvorum.features.listing import record_pages
 from kvorum.features.listing.record_pages import PAGES_MAX, RecordPages
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import LISTED_RECORD_BYTES, RECORD_PAGE_BYTES
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,

@@ -4,9 +4,9 @@ from struct import pack
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import decode_found
 from kvorum.client.results import Found
-from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, TOO_LARGE, UNKNOWN_TABLE
 from kvorum.features.ranges.range_read import RangeReads
 from kvorum.model.records.record import first_record

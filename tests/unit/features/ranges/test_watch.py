@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import LONG_POLL
+from kvorum.base.durations import LONG_POLL
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.ranges import watch
 from kvorum.features.ranges.watch import KeyWatches

@@ -5,8 +5,8 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.results import Stored
-from kvorum.config import NodeConfig
 from kvorum.features.rebalancing import next_topology, progress_reporter
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP

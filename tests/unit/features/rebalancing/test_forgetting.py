@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.admin.status import problems_of
-from kvorum.config import NodeConfig, check_config
+from kvorum.base.config import NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.protocol.inspection.status import summary_of

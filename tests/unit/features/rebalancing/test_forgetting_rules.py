@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing import disk_losses, forgetting
 from kvorum.features.rebalancing.disk_losses import DiskLosses, members_with_lost_disks
 from kvorum.features.rebalancing.forgetting import CHECK_INTERVAL_US, Forgetting, topology_obstacle

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.durations import BALLOT_TIMEOUT
+from kvorum.base.durations import BALLOT_TIMEOUT
 from kvorum.features.rebalancing import paxos
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.paxos import TopologyPaxos

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
+from kvorum.base.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
 from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.features.tombstones.reap_rounds import BYTES_MAX, COMMITTING, ReapRound
 from kvorum.model.records.causal_context import context_of_record

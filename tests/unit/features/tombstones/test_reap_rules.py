@@ -6,7 +6,8 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from kvorum.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
+from kvorum.base.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
+from kvorum.base.thresholds import REAP_KEYS_MAX, REAP_ROUNDS_MAX
 from kvorum.features.tombstones import reap_rounds
 from kvorum.features.tombstones.reap_rounds import EXAMINE_COST, ROWS_PER_KEY, ReapRound, ReapRounds
 from kvorum.model.keyspace import KEY_NOTE_REAPED
@@ -21,7 +22,6 @@ from kvorum.protocol.replicas.partition_state import ReplicaRole, ReplicaState
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.wal_retention import Reader
-from kvorum.thresholds import REAP_KEYS_MAX, REAP_ROUNDS_MAX
 from kvorum.wire.messages.reaping import (
     GenerationQuery,
     GenerationState,

@@ -2,8 +2,9 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
-from kvorum.durations import DIFF_CLAIM
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import DIFF_CLAIM
+from kvorum.base.thresholds import REPAIR_BYTES_MAX
 from kvorum.model.merkle import leaf_start
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
@@ -17,7 +18,6 @@ from kvorum.protocol.anti_entropy.bulk_transfers import (
 from kvorum.protocol.anti_entropy.merkle_diff import BULK_LEAVES_SENT_MAX, KEYS_MAX
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder, DiffQuery
 from kvorum.storage.flush import drain
-from kvorum.thresholds import REPAIR_BYTES_MAX
 from kvorum.wire.messages.anti_entropy import AntiEntropyDigest, RecordsQuery
 from kvorum.wire.progress import TRANSFER_US_MAX
 from tests.support.fakes.recording import OneNode

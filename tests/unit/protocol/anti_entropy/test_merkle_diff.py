@@ -7,6 +7,7 @@ from typing import Final
 
 import pytest
 
+from kvorum.base.thresholds import BUSY_ROUNDS_MAX
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_start
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
@@ -21,7 +22,6 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     ReplicaReader,
     pack_hashes,
 )
-from kvorum.thresholds import BUSY_ROUNDS_MAX
 from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OP_PUT
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyMessage,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
-from kvorum.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY
 from kvorum.model.merkle import leaf_of, spans_of
 from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, pack_hashes
 from kvorum.protocol.anti_entropy.sessions import AntiEntropySession

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record

@@ -2,10 +2,10 @@
 
 from itertools import pairwise
 
-from kvorum.durations import STALLED_AFTER
+from kvorum.base.durations import STALLED_AFTER
+from kvorum.base.thresholds import IDLE_PEER_US
 from kvorum.protocol.connections.peer_connector import LOG_FAILURE_AFTER_US, Connector
 from kvorum.protocol.connections.session import SessionConnection
-from kvorum.thresholds import IDLE_PEER_US
 from kvorum.wire.batch_client import OK, OVERDUE
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_DATA

@@ -2,8 +2,8 @@
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import decode_failure
-from kvorum.config import NodeConfig
 from kvorum.errors import THROTTLED
 from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import BYTES

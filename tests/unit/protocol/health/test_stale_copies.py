@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.durations import REAP_REPORT_WAIT
+from kvorum.base.durations import REAP_REPORT_WAIT
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.hint import Hint

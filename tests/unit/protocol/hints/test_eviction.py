@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.records.merge import dot_set_of, update
 from kvorum.model.records.record import first_record, lww_record
 from kvorum.protocol.hints.eviction import SKIP_OWNER_US, is_covered, version_metadata

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.durations import HINT_CREDIT, UNRESPONSIVE_AFTER
+from kvorum.base.durations import HINT_CREDIT, UNRESPONSIVE_AFTER
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff

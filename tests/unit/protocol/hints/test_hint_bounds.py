@@ -1,7 +1,7 @@
 """Tests the limits on hint storage in a cluster, both per owner and in total."""
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.results import Stored
-from kvorum.config import NodeConfig
 from kvorum.errors import OVERLOADED
 from tests.support.fakes.recording import Outcome, Refusal
 from tests.support.fakes.wired_nodes import Cluster

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from kvorum.config import NodeConfig
-from kvorum.durations import DUPLICATE_TIMEOUT
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import DUPLICATE_TIMEOUT
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
 from kvorum.protocol.members.handshake import PeerUnacceptable
 from kvorum.wire.framing import PROTOCOL_VERSION

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.durations import UNRESPONSIVE_AFTER
+from kvorum.base.durations import UNRESPONSIVE_AFTER
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.protocol.members.membership import SHUTDOWN_NOTICES_MAX

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvorum.base.thresholds import EXPIRED_DATA_GRACE_US
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
     apply_element_change,
@@ -14,7 +15,6 @@ from kvorum.model.records.crdt_set_map import (
 from kvorum.model.records.merge import lacks_data, without_data
 from kvorum.model.records.record import Value, first_record, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
-from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot
 

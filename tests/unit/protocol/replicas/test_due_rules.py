@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvorum.base.thresholds import RUNNING_DUE_CALLS_MAX
 from kvorum.model.keyspace import BEYOND_DUE, KEY_DUE, SPACE_DUE
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import first_record
@@ -27,7 +28,6 @@ from kvorum.protocol.replicas.due_work import (
 from kvorum.protocol.replicas.scanner import CHUNK_COST, ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import drain
-from kvorum.thresholds import RUNNING_DUE_CALLS_MAX
 from kvorum.wire.client_frames import READ_FIRST
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import WALL, OneNode

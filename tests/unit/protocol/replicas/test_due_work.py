@@ -4,14 +4,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import EXPIRED_DATA_GRACE_US
 from kvorum.model.keyspace import BEYOND_DUE, SPACE_DUE
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.due_index import EXAMINE
 from kvorum.storage.engine import MAX_KEY_BYTES, EngineFailed
-from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import OneNode

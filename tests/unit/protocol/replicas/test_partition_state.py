@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from kvorum.durations import REAP_REPORT_WAIT
+from kvorum.base.durations import REAP_REPORT_WAIT
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.protocol.replicas.partition_state import ReplicaState

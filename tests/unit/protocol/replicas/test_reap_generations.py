@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
+from kvorum.base.durations import REAP_REPORT_WAIT
 from kvorum.client.results import Stored
-from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.merkle import entry_hash, leaf_of
 from kvorum.model.records.merge import dot_set_of, update

@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import QUARANTINE_MAX
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
@@ -13,7 +14,6 @@ from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, VERIFICATION_DELAY_MAX_US, Scrub
 from kvorum.storage.engine import EngineFailed, Rows
 from kvorum.storage.flush import drain
-from kvorum.thresholds import QUARANTINE_MAX
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import POSITIONS_MAX
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas import table_stats
 from kvorum.protocol.replicas.table_positions import TablePositions, prefix_of, prefix_of_bound
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
-from kvorum.thresholds import POSITIONS_MAX
 from tests.support.fakes.recording import OneNode
 from tests.support.job_costs import UNRELATED
 

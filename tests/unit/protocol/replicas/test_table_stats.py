@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import LEAVES
 from kvorum.model.records.merge import encode

@@ -6,7 +6,7 @@ repeated put neither adds nor removes a value.
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, TOO_LARGE, TOO_MANY_SIBLINGS
 from kvorum.model.records.causal_context import context_of_dots
 from kvorum.model.records.merge import merge, visible_values

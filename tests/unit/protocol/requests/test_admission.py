@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, OVERLOADED, TOO_LARGE, UNKNOWN_TABLE
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of

@@ -4,8 +4,8 @@ from struct import pack
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.results import Stored
-from kvorum.config import NodeConfig
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.model.records.hint import Hint
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION

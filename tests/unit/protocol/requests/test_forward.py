@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.environment import begin_request

@@ -1,7 +1,7 @@
 """Tests the per-table request metrics: durations, refusals and unknown outcomes."""
 
-from kvorum.config import NodeConfig
-from kvorum.counters import bucket_of
+from kvorum.base.config import NodeConfig
+from kvorum.base.counters import bucket_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.batch_client import OK
 from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE

@@ -2,8 +2,8 @@
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.results import Found, Stored
-from kvorum.config import NodeConfig
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, TOO_MANY_SIBLINGS
 from kvorum.model.records.record import lww_record
 from kvorum.model.tables import DEFAULT_TABLE_ID

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.client.results import Stored
-from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, QUORUM_NOT_MET, TOO_LARGE
 from kvorum.model.quorum import Durability
 from kvorum.model.records.record import first_record, lww_record

@@ -4,11 +4,11 @@ import gc
 
 import pytest
 
+from kvorum.base.thresholds import LIVE_PUTS_MAX
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.quorum import Durability
 from kvorum.protocol.requests.deduplication import PUT_FORWARDED, SETTLED
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.thresholds import LIVE_PUTS_MAX
 from kvorum.wire.batch_client import OK
 from tests.support.fakes.recording import CLIENT_ID, OneNode
 

@@ -2,7 +2,7 @@
 
 from unittest.mock import ANY
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.messages import TableAnswer, TableList, TablesUpdate
 from tests.support.fakes.recording import OneNode

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from kvorum.durations import QUERY_TIMEOUT
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.records.record import first_record

@@ -5,6 +5,7 @@ from itertools import combinations
 import msgspec
 import pytest
 
+from kvorum.base.thresholds import DIFF_BASES_MAX
 from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import (
     Member,
@@ -14,7 +15,6 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.protocol.topology.diff import apply_change, make_change
-from kvorum.thresholds import DIFF_BASES_MAX
 from kvorum.wire.messages.gossip import (
     Probe,
     PushPull,

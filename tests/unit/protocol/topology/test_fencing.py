@@ -5,7 +5,7 @@ operator acts.
 import msgspec
 import pytest
 
-from kvorum.durations import VOTER_STARTUP
+from kvorum.base.durations import VOTER_STARTUP
 from kvorum.errors import QUORUM_NOT_MET, SettingsInvalid
 from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import PartitionEntry, decode_topology

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.server.crash_marker import CRASH_FILE
@@ -234,7 +234,7 @@ def test_new_directory_uses_sqlite_if_lmdb_is_not_installed(tmp_path: Path) -> N
 import pathlib, sys
 sys.modules["lmdb"] = None
 import kvorum.server.disk.inspect
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from kvorum.server.disk.datadir import open_data
 member = Member(1, "a", "127.0.0.1", 7400)

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.tables import DEFAULT_TABLE_ID

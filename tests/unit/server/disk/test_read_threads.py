@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from kvorum.counters import Counters
+from kvorum.base.counters import Counters
 from kvorum.server.disk import read_threads
 from kvorum.server.disk.flush_threads import Job
 from kvorum.storage.engines import lmdb_page_lookup

@@ -8,9 +8,9 @@ import pytest
 
 from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.server import AdminPort
+from kvorum.base.config import NodeConfig
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.client.ops.requests import decode_failure
-from kvorum.config import NodeConfig
-from kvorum.durations import QUERY_TIMEOUT
 from kvorum.errors import NOT_OWNER
 from kvorum.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.model.records.stored_record import record_of

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvorum.operating_system import disk_reads, read_cached
+from kvorum.base.operating_system import disk_reads, read_cached
 from kvorum.storage.engines.lmdb import DATA_FILE, RECORDS, LmdbEngine
 from kvorum.storage.engines.lmdb_page_lookup import TESTED_VALUE_BYTES_MAX, PageLookup
 from tests.support.requirements import requires

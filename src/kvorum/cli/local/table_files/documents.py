@@ -9,10 +9,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import yaml
 
+from kvorum.base.overrides import override
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.importer.readers import lines_of
 from kvorum.errors import CommandFailed
-from kvorum.overrides import override
 
 Document = dict[str, Any]
 _TAG: Final = "tag:yaml.org,2002:"

@@ -14,8 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from kvorum.backoff import Backoff
-from kvorum.durations import (
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import (
     ELECTION_BACKOFF_MAX,
     ELECTION_TIMEOUT,
     HEARTBEAT_RESPONSE,

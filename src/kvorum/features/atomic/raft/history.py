@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from kvorum.base.thresholds import HORIZONS_MAX
 from kvorum.features.atomic.raft.entry import log_key
 from kvorum.storage.store import Store
-from kvorum.thresholds import HORIZONS_MAX
 
 FORMAT: Final = 2
 # The index in the keys of spared entries, which places them after all entries of the log.

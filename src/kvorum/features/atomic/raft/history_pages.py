@@ -7,12 +7,12 @@ therefore continue after a crash, or from another replica, and the sender keeps 
 
 from typing import Final
 
+from kvorum.base.thresholds import HISTORY_PAGE_BYTES, HISTORY_PAGE_ENTRIES
 from kvorum.features.atomic.raft.entry import checked_records, log_key, term_and_time
 from kvorum.features.atomic.raft.history import Horizon, spared_key
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.storage.store import Store
-from kvorum.thresholds import HISTORY_PAGE_BYTES, HISTORY_PAGE_ENTRIES
 from kvorum.wire.messages.log_history import HistoryExtent
 
 OTHER_TABLES: Final = b""  # The key of the horizon that applies to all unlisted tables.

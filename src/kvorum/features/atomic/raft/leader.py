@@ -38,6 +38,8 @@ from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.overrides import override
+from kvorum.base.thresholds import APPEND_BYTES_MAX
 from kvorum.features.atomic.raft.append_entries import (
     HAS_CHECKS,
     IN_SYNC,
@@ -63,11 +65,9 @@ from kvorum.features.atomic.raft.terms import leader_of_term
 from kvorum.model.binary import count_bits
 from kvorum.model.latency_estimator import HEDGE_MIN_US
 from kvorum.model.records.record import NO_PUT_ID
-from kvorum.overrides import override
 from kvorum.protocol.durability_queue import AwaitsDisk
 from kvorum.protocol.replicas.dead_ranges import DeadRun
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
-from kvorum.thresholds import APPEND_BYTES_MAX
 from kvorum.wire.batch_client import ReplyHandler, pack_append_entries
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 

@@ -36,6 +36,7 @@ from itertools import takewhile
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.thresholds import RAFT_LOG_BYTES, SAVE_AFTER_ENTRIES, TRACKED_TABLES_MAX
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import (
     HEAD_BYTES,
@@ -65,7 +66,6 @@ from kvorum.model.records.stored_record import record_offset
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.store import Store
-from kvorum.thresholds import RAFT_LOG_BYTES, SAVE_AFTER_ENTRIES, TRACKED_TABLES_MAX
 
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.leader import RaftLeader

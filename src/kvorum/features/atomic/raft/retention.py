@@ -8,6 +8,7 @@ describes how that is possible in a log that all tables share. Changes that nobo
 
 from typing import Final
 
+from kvorum.base.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US, UNREAD_HORIZONS_MAX
 from kvorum.features.atomic.raft.entry import log_key, term_and_time
 from kvorum.features.atomic.raft.history import FORMAT, Horizon, read_spared, spared_key
 from kvorum.features.atomic.raft.log import SCAN_ENTRIES, RaftLog, stored_change_bytes
@@ -16,7 +17,6 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.records.liveness import NEVER
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
-from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US, UNREAD_HORIZONS_MAX
 
 # Entries expire in this many steps per retention period. If they expired continuously, a consumer
 # that starts with the oldest change would lose the next ones before its second request.

@@ -9,7 +9,7 @@ changes (``dynamodb/streams/shard_order.py``), but nobody reads the others, such
 
 from typing import Final
 
-from kvorum.durations import STREAM_START_MARGIN
+from kvorum.base.durations import STREAM_START_MARGIN
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of
 from kvorum.model.dynamodb_names import CATALOG_TABLE, STREAM_ORDER_PREFIX, parse_storage_name
 from kvorum.model.records.liveness import NEVER

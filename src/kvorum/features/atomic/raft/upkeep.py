@@ -4,13 +4,13 @@ from collections import deque
 from heapq import heappop, heappush
 from typing import Final
 
+from kvorum.base.thresholds import RAFT_LOG_BYTES
 from kvorum.features.atomic.raft.elections import Elections
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, Role
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import ReplicaState
-from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp
 
 # The number of logs that are read from the disk at the same time.

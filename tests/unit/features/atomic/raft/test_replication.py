@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.thresholds import APPEND_BYTES_MAX, RETAINED_CHANGES_BYTES
 from kvorum.client.ops.requests import decode_failure, decode_stored
 from kvorum.errors import OVERLOADED
 from kvorum.features.atomic.feature import AtomicTables
@@ -27,7 +28,6 @@ from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.requests.forward import Forwarder
 from kvorum.storage.engine import EngineFull
-from kvorum.thresholds import APPEND_BYTES_MAX, RETAINED_CHANGES_BYTES
 from kvorum.wire.batch_client import LATER, MALFORMED, OK, OP_APPEND_ENTRIES, RECORD
 from kvorum.wire.client_frames import DEFAULT, TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN

@@ -4,7 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.durations import STREAM_START_MARGIN
+from kvorum.base.durations import STREAM_START_MARGIN
+from kvorum.base.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 from kvorum.features.atomic.raft import history, retention
 from kvorum.features.atomic.raft.entry import (
     FIRST_ENTRY_ID,
@@ -26,7 +27,6 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain
-from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 from tests.support.fakes.stores import store_on
 from tests.support.records import dot, value
 

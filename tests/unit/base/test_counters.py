@@ -5,7 +5,7 @@ from collections import Counter
 from itertools import pairwise
 from pathlib import Path
 
-from kvorum.counters import (
+from kvorum.base.counters import (
     BUCKETS,
     BUCKETS_END,
     DURATION_BOUNDS,
@@ -18,7 +18,7 @@ from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
 from kvorum.wire.messages import StatusAnswer
 
-SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
+SOURCE = Path(__file__).parents[3] / "src" / "kvorum"
 
 
 def test_counters_start_at_zero_and_are_separate_for_each_node() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.text_encoding import as_utf8, bare
+from kvorum.base.text_encoding import as_utf8, bare
 
 TEXT = '{"name": "Zoë 🛒"}'
 

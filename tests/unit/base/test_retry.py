@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum import operating_system
+from kvorum.base import operating_system
+from kvorum.base.retry import ProgressTimeout, Retry, retry_transient, work_done
 from kvorum.errors import BadRequest, Overloaded, Throttled
-from kvorum.retry import ProgressTimeout, Retry, retry_transient, work_done
 from tests.support.requirements import requires
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum import __version__
-from kvorum.libraries import ACTIVE
+from kvorum.base.libraries import ACTIVE, PACKAGE
 
 PURE: Final = "pure Python"
 BUILD: Final = "compiled" if ACTIVE.is_compiled else PURE
@@ -28,5 +28,5 @@ def started_by(module: str) -> list[str]:
     project's own files, such as a ``queue.py``, could shadow other modules. The option is omitted
     only if the kvorum package itself is in the current directory.
     """
-    is_here = Path(__file__).parent.parent.samefile(".")
+    is_here = Path(PACKAGE).parent.samefile(".")
     return [sys.executable, *([] if is_here else ["-P"]), "-m", module]

@@ -5,7 +5,7 @@ from typing import Any, get_type_hints
 import msgspec
 import pytest
 
-from kvorum.config import MEANINGS, NodeConfig, check_config
+from kvorum.base.config import MEANINGS, NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
 from kvorum.model.table_options import MAX_RECORD_BYTES
 from kvorum.wire.batch_client import RESPONSE_BYTES_MAX

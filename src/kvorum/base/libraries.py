@@ -26,7 +26,7 @@ from types import ModuleType
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from kvorum.overrides import override
+from kvorum.base.overrides import override
 
 DIRECTORY: Final = "_compiled"
 MANIFEST: Final = "manifest.json"
@@ -128,7 +128,8 @@ def activate(package: str) -> Build:
     # This is a path hook because an entry in sys.meta_path could be bypassed: pytest puts its own
     # finder first, and would load the source of some compiled modules.
     sys.path_hooks.insert(0, finder_for)
-    sys.path_importer_cache.pop(package, None)
+    for imported_from in (package, os.path.join(package, "base")):
+        sys.path_importer_cache.pop(imported_from, None)
     return Build(is_compiled=True)
 
 
@@ -155,5 +156,6 @@ def _spec(name: str, path: str) -> ModuleSpec:
     return spec
 
 
+PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
 # kvorum/__init__.py imports this module before any module that may be compiled.
-ACTIVE: Final = activate(os.path.dirname(__file__))
+ACTIVE: Final = activate(PACKAGE)

@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from kvorum.durations import (
+from kvorum.base.durations import (
     CLIENT_TIMEOUT,
     DURATIONS,
     LONG_POLL,

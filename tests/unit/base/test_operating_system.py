@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import operating_system
+from kvorum.base import operating_system
 from kvorum.server.disk.filesystem import DiskFolder
 
 F_FULLFSYNC = 51

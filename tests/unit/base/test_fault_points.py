@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.fault_points import NO_FAULTS, POINTS
+from kvorum.base.fault_points import NO_FAULTS, POINTS
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_replay import PUT, replay
@@ -13,7 +13,7 @@ from kvorum.wire.batch_client import LATER, OK
 from tests.support.fakes.recording import OneNode
 from tests.support.fault_points import Died, HitsAt
 
-SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
+SOURCE = Path(__file__).parents[3] / "src" / "kvorum"
 USE = re.compile(r"faults\.(?:hit|crash)\(([^)]*)\)")
 SHAPE = re.compile(r"[a-z_]+\.[a-z_]+")
 NONE = 0

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
 
-from kvorum.backoff import Backoff
+from kvorum.base.backoff import Backoff
+from kvorum.base.operating_system import busy_seconds
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
-from kvorum.operating_system import busy_seconds
 
 # By default, a tool fails after this long without progress.
 PROGRESS_TIMEOUT_SECONDS: Final = 60.0

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum import retry
-from kvorum.backoff import Backoff, doubled_pause_us
+from kvorum.base import retry
+from kvorum.base.backoff import Backoff, doubled_pause_us
 from kvorum.errors import Overloaded, Throttled
 from kvorum.triggers.pacing import Pacing
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from kvorum.config import NodeConfig
+from kvorum.base.config import NodeConfig
 
 DURATIONS: Final[dict[str, "Duration"]] = {}
 PERCENT_MIN: Final = 25

@@ -1,0 +1,1 @@
+"""Settings, limits and small tools that every layer may import. They import no other package."""
