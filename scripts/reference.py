@@ -7,7 +7,7 @@ from pathlib import Path
 from textwrap import fill
 from typing import Final
 
-from kvorum.admin import metrics
+from kvorum.api.admin import metrics
 from kvorum.base import config
 from kvorum.base.counters import MEANINGS
 from kvorum.cli.framework.help import argument_text, paragraphs_of

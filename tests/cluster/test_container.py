@@ -57,7 +57,7 @@ def environment(image: Path) -> dict[str, str]:
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     site_packages = image / "lib" / version / "site-packages"
-    assert (site_packages / "kvorum" / "admin" / "web" / "cluster.html").exists()
+    assert (site_packages / "kvorum/api/admin/web/cluster.html").exists()
     assert not (site_packages / "tests").exists()
     assert list(site_packages.glob("kvorum-*.dist-info/licenses/NOTICE"))
     return {

@@ -293,7 +293,7 @@ def fields_of(content: Any, openapi: Any) -> list[str]:
 
 def metric_interface() -> Promises:
     """List the metrics with their kinds and labels."""
-    from kvorum.admin import metrics
+    from kvorum.api.admin import metrics
 
     return {metric.name: [metric.kind, *metric.labels] for metric in metrics.describe()}
 

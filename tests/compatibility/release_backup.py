@@ -36,7 +36,7 @@ def write_backup(folder: Path) -> None:
     """Write the sample into ``folder``."""
     has_backup_command = find_spec("kvorum.backup") is not None
     # Atomic tables and CRDT tables were added in the same release as DynamoDB tables.
-    has_all_tables = find_spec("kvorum.dynamodb") is not None
+    has_all_tables = any(map(find_spec, ("kvorum.dynamodb", "kvorum.api")))
     *addresses, endpoint = _free_addresses(4)
     with _cluster(folder, addresses, endpoint if has_all_tables else "") as client:
         client.create_table("siblings", w=3, sloppy=False, durability="all", max_siblings=7)

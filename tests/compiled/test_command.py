@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(600)]
 
-SHORT_LIST = '\nCOMPILED.clear()\nCOMPILED[""] = "counters fault_points"\n'
+SHORT_LIST = '\nCOMPILED.clear()\nCOMPILED["base"] = "counters fault_points"\n'
 SHOW_FILE = "import kvorum.base.counters; print(kvorum.base.counters.__file__)"
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.admin.routes import openapi
+from kvorum.api.admin.routes import openapi
 from kvorum.client.net.addresses import Address
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.http import ask

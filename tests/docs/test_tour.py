@@ -139,7 +139,7 @@ def test_overview_page_refers_to_existing_paths_and_symbols(page: str) -> None:
     text = (INTERNALS / page).read_text(encoding="utf-8")
     paths = [code for code in INLINE_CODE.findall(text) if PATH.fullmatch(code)]
     assert paths, "the page does not refer to any path"
-    bases = (ROOT, SOURCE, SOURCE / "features", SOURCE / "dynamodb")
+    bases = (ROOT, SOURCE, SOURCE / "features", SOURCE / "api/dynamodb")
     assert [path for path in paths if not any((base / path).exists() for base in bases)] == []
     assert broken_references(text) == []
 

@@ -6,7 +6,7 @@ Never change a sample. If a format changes, add another one.
 import msgspec
 import pytest
 
-from kvorum.dynamodb.store.catalog import TableRecord
+from kvorum.api.dynamodb.store.catalog import TableRecord
 from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.backup.last_restorable import LastRestorable
 from kvorum.protocol.health.rollbacks import Rollbacks, RollbackState

@@ -24,14 +24,18 @@ READERS = {
     # For speed, the replica enforces the polled condition `DISK_EXHAUSTED` directly.
     "others_have_majority": ("protocol/requests/replica_handler.py",),
     "is_copy": (),
-    # The fields of a status. ``admin/abilities.py`` reads them for older nodes.
-    "non_voting": ("admin/abilities.py",),
-    "uses_reserve": ("admin/abilities.py",),
-    "damage_found": ("admin/abilities.py",),
-    "sync_hung": ("admin/abilities.py", "admin/status.py"),
-    "copy_awaits": ("admin/abilities.py", "admin/status.py", "cli/cluster/clear_rollback.py"),
-    "answer.writable": ("admin/abilities.py", "admin/status.py"),
-    "status.writable": ("admin/leave_capacity.py",),
+    # The fields of a status. ``api/admin/abilities.py`` reads them for older nodes.
+    "non_voting": ("api/admin/abilities.py",),
+    "uses_reserve": ("api/admin/abilities.py",),
+    "damage_found": ("api/admin/abilities.py",),
+    "sync_hung": ("api/admin/abilities.py", "api/admin/status.py"),
+    "copy_awaits": (
+        "api/admin/abilities.py",
+        "api/admin/status.py",
+        "cli/cluster/clear_rollback.py",
+    ),
+    "answer.writable": ("api/admin/abilities.py", "api/admin/status.py"),
+    "status.writable": ("api/admin/leave_capacity.py",),
 }
 
 

@@ -8,7 +8,16 @@ from collections import Counter
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
-PACKAGES = ("protocol", "features", "backup", "dynamodb", "client", "server", "triggers", "rest")
+PACKAGES = (
+    "protocol",
+    "features",
+    "backup",
+    "api/dynamodb",
+    "client",
+    "server",
+    "triggers",
+    "api/rest",
+)
 MEMBER_COUNT = re.compile(r"\blen\([\w.]*(?:member_ids|peer_ids|\._?members|\.staying)\)")
 # By reason, the files that count members, and how often each does.
 REASONS = {
@@ -17,7 +26,7 @@ REASONS = {
         "protocol/replicas/partition_state.py": 1,
         "features/rebalancing/paxos.py": 1,
         "server/http_drain.py": 1,
-        "dynamodb/vectors/requirements.py": 1,
+        "api/dynamodb/vectors/requirements.py": 1,
     },
     "scales work or a timeout with the cluster": {
         "protocol/topology/sync.py": 1,

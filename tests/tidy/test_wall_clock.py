@@ -4,15 +4,12 @@ import re
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
+APIS = ("admin", "dynamodb", "dynamodb_server", "http", "rest")
 NODE_PACKAGES = (
-    "admin",
-    "dynamodb",
-    "dynamodb_server",
+    *(f"api/{name}" for name in APIS),
     "features",
-    "http",
     "model",
     "protocol",
-    "rest",
     "server",
     "storage",
 )
@@ -24,8 +21,8 @@ ALLOWED = {
     "protocol/clock_monitor.py": "compares the clocks",
     "protocol/members/failure_detector.py": "reports the clock to peers",
     "protocol/members/handshake.py": "reports the clock to peers",
-    "dynamodb/node_call.py": "detects that the machine was suspended",
-    "dynamodb/stalls.py": "detects that the machine was suspended",
+    "api/dynamodb/node_call.py": "detects that the machine was suspended",
+    "api/dynamodb/stalls.py": "detects that the machine was suspended",
     "server/damage_repair.py": "dates refills, without peers",
     "server/tls/certificates.py": "OpenSSL checks certificates by this clock",
     "server/tls/node_identity.py": "OpenSSL checks certificates by this clock",

@@ -80,9 +80,9 @@ def test_stale_build_check_covers_every_package_that_compiled_modules_import():
     imported = set()
     for file in compiled_modules():
         imported |= graph.find_upstream_modules(".".join(file.with_suffix("").parts))
-    packages = {name.split(".")[1] for name in imported if "." in name}
-    assert "model" in packages
-    assert packages.isdisjoint(INDEPENDENT)
+    paths = {name.removeprefix("kvorum.").replace(".", "/") + "/" for name in imported}
+    assert "model/merkle/" in paths
+    assert not [path for path in paths if path.startswith(INDEPENDENT)]
 
 
 @pytest.mark.parametrize(

@@ -25,20 +25,20 @@ COMPILED: Final = {
     " upload_meter",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
-    "dynamodb": "api_call leader_functions node_call node_responses runtime stalls",
-    "dynamodb/expressions": "conditions document_paths placeholders updates",
-    "dynamodb/items": "index_reads operations page_builder",
-    "dynamodb/schema": "numbers",
-    "dynamodb/store": "bulk_reads claim_batches index_maintenance pending_write table_scan"
+    "api/dynamodb": "api_call leader_functions node_call node_responses runtime stalls",
+    "api/dynamodb/expressions": "conditions document_paths placeholders updates",
+    "api/dynamodb/items": "index_reads operations page_builder",
+    "api/dynamodb/schema": "numbers",
+    "api/dynamodb/store": "bulk_reads claim_batches index_maintenance pending_write table_scan"
     " work_estimate writes",
-    "dynamodb_server": "exchange runtime",
+    "api/dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage prefetch replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
     " leader log open_checks primary_region retention terms upkeep",
     "features/ranges": "range_read",
-    "http": "connection exchange request_parser",
+    "api/http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
     "model/cluster": "ring",
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
@@ -63,7 +63,15 @@ COMPILED: Final = {
 }
 
 # No compiled module imports these packages, so they can change without requiring a recompilation.
-INDEPENDENT: Final = ("admin", "cli", "emulator", "evaluate", "rest", "sessions", "testing")
+INDEPENDENT: Final = (
+    "api/admin/",
+    "api/emulator/",
+    "api/rest/",
+    "cli/",
+    "evaluate/",
+    "sessions/",
+    "testing/",
+)
 
 
 def compiled_modules() -> list[Path]:
@@ -83,7 +91,5 @@ def source_checksums(package: Path) -> dict[str, int]:
     """
     names = sorted(file.relative_to(package).as_posix() for file in package.rglob("*.py"))
     return {
-        name: checksum(str(package / name))
-        for name in names
-        if name.partition("/")[0] not in INDEPENDENT
+        name: checksum(str(package / name)) for name in names if not name.startswith(INDEPENDENT)
     }

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 if TYPE_CHECKING:
-    from kvorum.http.server import HttpServer
+    from kvorum.api.http.server import HttpServer
     from kvorum.server.process import RunningNode
 
 # The limit on the second phase. Long polls keep a port busy until the shutdown itself ends them.

@@ -80,7 +80,7 @@ def pytest_configure(config: pytest.Config) -> None:
             "exempts them; pass only one of the two"
         )
     if without := config.getoption("--kvorum-without"):
-        from kvorum.emulator.behaviors import behaviors_without
+        from kvorum.api.emulator.behaviors import behaviors_without
 
         try:
             behaviors_without(without)

@@ -6,7 +6,7 @@ from urllib.request import Request, urlopen
 from selenium.webdriver.common.keys import Keys
 
 from kvorum import JSON
-from kvorum.admin.schemas import answer_problem, problem_of
+from kvorum.api.admin.schemas import answer_problem, problem_of
 from kvorum.errors import KvorumError, OutcomeUnknown, QuorumNotMet
 from tests.support.processes.browser import Browser, open_browser
 from tests.support.processes.cluster import RunningCluster

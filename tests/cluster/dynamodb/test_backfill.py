@@ -12,7 +12,7 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from kvorum.dynamodb.tables.backfill import SMALL_TABLE_ITEMS
+from kvorum.api.dynamodb.tables.backfill import SMALL_TABLE_ITEMS
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.waiting import wait_until

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.dynamodb.errors import THROTTLED, Failure
-from kvorum.dynamodb.store import writes
+from kvorum.api.dynamodb.errors import THROTTLED, Failure
+from kvorum.api.dynamodb.store import writes
 from kvorum.simulator.checks.dynamodb_availability import owners_of
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads import dynamodb_sdk

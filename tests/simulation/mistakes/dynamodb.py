@@ -2,12 +2,12 @@
 
 from msgspec.structs import replace
 
-from kvorum.dynamodb import leader_functions
-from kvorum.dynamodb.api_call import ApiCall
-from kvorum.dynamodb.items import batch, index_reads, transactions
-from kvorum.dynamodb.store import commit_records, writes
-from kvorum.dynamodb.streams import records
-from kvorum.dynamodb.tables import backfill, due_cleanup
+from kvorum.api.dynamodb import leader_functions
+from kvorum.api.dynamodb.api_call import ApiCall
+from kvorum.api.dynamodb.items import batch, index_reads, transactions
+from kvorum.api.dynamodb.store import commit_records, writes
+from kvorum.api.dynamodb.streams import records
+from kvorum.api.dynamodb.tables import backfill, due_cleanup
 from kvorum.features.atomic.description_fences import DescriptionFences
 from kvorum.features.atomic.last_descriptions import LastDescriptions
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed

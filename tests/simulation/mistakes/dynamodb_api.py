@@ -4,12 +4,12 @@ from unittest.mock import ANY
 
 from msgspec.structs import replace
 
-from kvorum.dynamodb.items import operations
-from kvorum.dynamodb.schema.request_types import DeleteItem
-from kvorum.dynamodb.store import vector_entries
-from kvorum.dynamodb.store.pending_write import PendingWrite
-from kvorum.dynamodb.vectors import search
-from kvorum.dynamodb.vectors.cache import VectorCache
+from kvorum.api.dynamodb.items import operations
+from kvorum.api.dynamodb.schema.request_types import DeleteItem
+from kvorum.api.dynamodb.store import vector_entries
+from kvorum.api.dynamodb.store.pending_write import PendingWrite
+from kvorum.api.dynamodb.vectors import search
+from kvorum.api.dynamodb.vectors.cache import VectorCache
 
 
 def delete_item_ignores_its_condition(patch):

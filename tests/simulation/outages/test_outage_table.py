@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum.dynamodb.routes import SERVICES
-from kvorum.dynamodb.tables import unsupported
+from kvorum.api.dynamodb.routes import SERVICES
+from kvorum.api.dynamodb.tables import unsupported
 from tests.outages import stored_file
 from tests.outages.cluster import OutageCluster
 from tests.outages.measure import CALLS, in_copy, prepare

@@ -16,10 +16,10 @@ from typing import get_args
 
 import kvorum
 from kvorum import triggers
+from kvorum.api.rest import request_schemas, routes
 from kvorum.base.config import NodeConfig
 from kvorum.cli import main
 from kvorum.cli.framework import parser, registry
-from kvorum.rest import request_schemas, routes
 from tests.support.api_model.interfaces.http import Http
 
 CLASSES = (

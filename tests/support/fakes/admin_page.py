@@ -1,8 +1,8 @@
 """A fake admin port that serves the real page with generated data.
 
 It shows the page a cluster that is too large to start in a test, or a state that takes too long to
-reach. ``tests/unit/admin/test_page_fake.py`` checks its responses against the OpenAPI document of
-the real port, so that a field added to the API cannot be forgotten here.
+reach. ``tests/unit/api/admin/test_page_fake.py`` checks its responses against the OpenAPI document
+of the real port, so that a field added to the API cannot be forgotten here.
 """
 
 import asyncio
@@ -16,9 +16,9 @@ from random import Random
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
-from kvorum.admin.origin_check import SECURITY_HEADERS
-from kvorum.admin.repair_status import TO_DO, WORK
-from kvorum.admin.routes import PAGES, ROUTES
+from kvorum.api.admin.origin_check import SECURITY_HEADERS
+from kvorum.api.admin.repair_status import TO_DO, WORK
+from kvorum.api.admin.routes import PAGES, ROUTES
 from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
 
 Json = dict[str, Any]

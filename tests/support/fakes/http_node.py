@@ -5,9 +5,9 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
+from kvorum.api.http.connection import HttpConnection
+from kvorum.api.rest.api import RestApi
 from kvorum.base.config import NodeConfig
-from kvorum.http.connection import HttpConnection
-from kvorum.rest.api import RestApi
 from kvorum.server.condition_waits import ConditionWaits
 from kvorum.server.net.connection import Connection
 from kvorum.server.node_driver import NodeDriver

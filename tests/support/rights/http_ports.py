@@ -5,8 +5,8 @@ from contextlib import suppress
 from urllib.parse import quote
 from uuid import uuid4
 
-from kvorum.admin import routes as admin_routes
-from kvorum.rest import routes, url_parsing
+from kvorum.api.admin import routes as admin_routes
+from kvorum.api.rest import routes, url_parsing
 from tests.support.rights.case import Case, Need, Response, Result
 from tests.support.rights.teams import disposable, with_record
 

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvorum.emulator.behaviors import Behavior
+from kvorum.api.emulator.behaviors import Behavior
 from kvorum.testing.command.calls import is_test
 from kvorum.testing.command.forwarding import Request, Response
 from kvorum.testing.command.probes import Probes

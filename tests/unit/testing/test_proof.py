@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.trial import Cause, Effect, Result
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.trial import Cause, Effect, Result
 from kvorum.testing.check.proof import Conclusion, Knowledge, Prover, Run
 
 PAGE, BATCH = Cause("a.py:1", Behavior.SHORT_PAGES), Cause("a.py:2", Behavior.UNPROCESSED_ITEMS)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from kvorum.admin.json_views import counted
+from kvorum.api.admin.json_views import counted
 from kvorum.errors import BadRequest
 from kvorum.features.rebalancing.member_changes import check_replica_count
 from kvorum.model.cluster.machines import machines_of

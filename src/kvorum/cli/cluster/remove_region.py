@@ -6,8 +6,8 @@
 
 from typing import Annotated, Final
 
-from kvorum.admin.json_views import duration_text
-from kvorum.admin.region_status import Region, regions_of
+from kvorum.api.admin.json_views import duration_text
+from kvorum.api.admin.region_status import Region, regions_of
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses

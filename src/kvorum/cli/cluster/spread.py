@@ -2,7 +2,11 @@
 
 from typing import Annotated
 
-from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
+from kvorum.api.admin.rebalance_progress import (
+    planned_transfers,
+    rough_duration_text,
+    seconds_to_move,
+)
 from kvorum.cli.cluster.members import watch_moves
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,

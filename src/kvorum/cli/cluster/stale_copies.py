@@ -14,7 +14,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
-from kvorum.admin.json_views import instant_text, member_name, text_document
+from kvorum.api.admin.json_views import instant_text, member_name, text_document
+from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.cli.data.export import atomic_output
 from kvorum.cli.framework.common_options import (
@@ -35,7 +36,6 @@ from kvorum.client.inspection_results import AsideCopy, TableDescription
 from kvorum.client.results import Sibling
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, NotAllowed, SettingsInvalid
-from kvorum.http.openapi_schemas import bytes_document
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX

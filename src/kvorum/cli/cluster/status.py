@@ -8,29 +8,29 @@ from typing import Annotated, Final
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from kvorum.admin.availability import atomic_outages
-from kvorum.admin.backup_status import Restorable, restorable_of
-from kvorum.admin.capacity import capacities_of
-from kvorum.admin.consumer_status import (
+from kvorum.api.admin.availability import atomic_outages
+from kvorum.api.admin.backup_status import Restorable, restorable_of
+from kvorum.api.admin.capacity import capacities_of
+from kvorum.api.admin.consumer_status import (
     Consumer,
     activity_text,
     backlog_text,
     consumer_state,
     lag_text,
 )
-from kvorum.admin.fault_tolerance import margin_of
-from kvorum.admin.hidden_tables import hidden_tables
-from kvorum.admin.json_views import counted, duration_text, table_document
-from kvorum.admin.network_partitions import NetworkPartitions
-from kvorum.admin.rebalance_progress import moves_of, moves_text
-from kvorum.admin.region_status import (
+from kvorum.api.admin.fault_tolerance import margin_of
+from kvorum.api.admin.hidden_tables import hidden_tables
+from kvorum.api.admin.json_views import counted, duration_text, table_document
+from kvorum.api.admin.network_partitions import NetworkPartitions
+from kvorum.api.admin.rebalance_progress import moves_of, moves_text
+from kvorum.api.admin.region_status import (
     connectivity_text,
     regions_of,
     tombstone_growth_text,
 )
-from kvorum.admin.repair_status import Owed, hints_owed
-from kvorum.admin.restart_check import RestartCheck, check_restart
-from kvorum.admin.status import (
+from kvorum.api.admin.repair_status import Owed, hints_owed
+from kvorum.api.admin.restart_check import RestartCheck, check_restart
+from kvorum.api.admin.status import (
     NodeState,
     available_members,
     commands_of,

@@ -8,7 +8,7 @@ from time import sleep
 from typing import Final
 
 import kvorum
-from kvorum.admin.json_views import duration_text
+from kvorum.api.admin.json_views import duration_text
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.log_file import Verdict
 from kvorum.backup.continuous.log_saver import service_backoff

@@ -6,6 +6,10 @@ from datetime import datetime, timedelta
 from math import ceil
 from typing import Annotated, Final
 
+from kvorum.api.dynamodb.errors import Failure
+from kvorum.api.dynamodb.leader_functions import decode_item, json_of
+from kvorum.api.dynamodb.schema.attribute_values import checked_item
+from kvorum.api.dynamodb.schema.key_encoding import key_bytes
 from kvorum.backup.continuous.history import History, Minute, Step, Version, has_items
 from kvorum.backup.continuous.periods import local_text, round_down, round_up, time_of
 from kvorum.backup.continuous.timeline import Timeline
@@ -20,10 +24,6 @@ from kvorum.cli.framework.common_options import directory, utf8
 from kvorum.cli.framework.output import out, shown, typed_bytes
 from kvorum.cli.framework.parser import nearest
 from kvorum.cli.framework.time_arguments import Moment
-from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.leader_functions import decode_item, json_of
-from kvorum.dynamodb.schema.attribute_values import checked_item
-from kvorum.dynamodb.schema.key_encoding import key_bytes
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.model.dynamodb_locks import LOCK_SEPARATOR
 from kvorum.model.dynamodb_names import public_names

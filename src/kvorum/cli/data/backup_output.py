@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from kvorum.admin.json_views import duration_text
+from kvorum.api.admin.json_views import duration_text
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error, is_full

@@ -9,7 +9,8 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from kvorum.admin.json_views import counted
+from kvorum.api.admin.json_views import counted
+from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.cli.data.key_lines import Readings
 from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound
@@ -27,7 +28,6 @@ from kvorum.errors import (
     SettingsInvalid,
     TooLarge,
 )
-from kvorum.http.openapi_schemas import bytes_document
 
 RecordId = tuple[bytes, bytes]  # A key and a sort key.
 

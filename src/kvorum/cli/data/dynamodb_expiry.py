@@ -1,10 +1,10 @@
 """The time to live of DynamoDB tables, for the commands that recover from a wrong one."""
 
+from kvorum.api.dynamodb.leader_functions import decode_item
+from kvorum.api.dynamodb.store.index_maintenance import expiry_of
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.dynamodb import ItemTable
 from kvorum.client.sync_client import Client
-from kvorum.dynamodb.leader_functions import decode_item
-from kvorum.dynamodb.store.index_maintenance import expiry_of
 
 
 def is_past_ttl(item: bytes, attribute: str, wall: int) -> bool:

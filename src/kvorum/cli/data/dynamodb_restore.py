@@ -11,6 +11,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from kvorum.api.dynamodb.leader_functions import json_of
+from kvorum.api.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.purpose import announce
 from kvorum.backup.restore import Restored
@@ -23,8 +25,6 @@ from kvorum.cli.importer.row_mapping import Row, RowValue
 from kvorum.cli.importer.writer import ClusterFailed, ImportProgress
 from kvorum.client.sync_client import Client
 from kvorum.client.users import encode_limits
-from kvorum.dynamodb.leader_functions import json_of
-from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTable
 from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SORT_KEY_OFFSET

@@ -22,7 +22,7 @@ from typing import Annotated, Any, BinaryIO, Final, Literal
 
 import msgspec
 
-from kvorum.admin.json_views import text_document
+from kvorum.api.admin.json_views import text_document
 from kvorum.base.operating_system import copy_permissions
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.exported_elements import elements_in, exported_fields

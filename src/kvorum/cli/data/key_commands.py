@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from msgspec import to_builtins
 
-from kvorum.admin.json_views import (
+from kvorum.api.admin.json_views import (
     context_from_text,
     found_document,
     stored_document,

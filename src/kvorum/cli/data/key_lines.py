@@ -16,6 +16,7 @@ from typing import IO, Final
 
 import msgspec
 
+from kvorum.api.http.openapi_schemas import Bytes
 from kvorum.base.bounded_input import CONFIGURATION_BYTES_MAX, read_stream
 from kvorum.base.terminal_text import unescaped_bytes
 from kvorum.base.text_encoding import UTF16_MARKS, as_utf8
@@ -23,7 +24,6 @@ from kvorum.cli.framework.common_options import RecordName
 from kvorum.cli.framework.error_handling import using
 from kvorum.client.arguments import KEY_BYTES_MAX
 from kvorum.errors import SettingsInvalid
-from kvorum.http.openapi_schemas import Bytes
 
 # The keys that one line can mean. The most likely key comes first.
 Readings = tuple[bytes, ...]

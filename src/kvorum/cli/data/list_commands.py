@@ -5,6 +5,7 @@ from typing import Annotated
 
 import msgspec
 
+from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.export import record_line
 from kvorum.cli.data.key_commands import elements_text
@@ -26,7 +27,6 @@ from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record
 from kvorum.client.read_caveats import ReadCaveats
 from kvorum.client.results import oldest_first
-from kvorum.http.openapi_schemas import bytes_document
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.client_frames import MAY_MISS

@@ -4,7 +4,12 @@ from typing import Annotated
 
 from msgspec import to_builtins
 
-from kvorum.admin.json_views import context_from_text, found_document, member_name, stored_document
+from kvorum.api.admin.json_views import (
+    context_from_text,
+    found_document,
+    member_name,
+    stored_document,
+)
 from kvorum.cli.data.key_commands import (
     WRITE_BLINDLY,
     Blind,

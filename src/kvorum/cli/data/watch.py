@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Annotated
 
+from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.cli.data.key_commands import elements_text
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -24,7 +25,6 @@ from kvorum.client.follow.results import LatestChange
 from kvorum.client.results import oldest_first
 from kvorum.client.sync_client import Table
 from kvorum.errors import BadRequest
-from kvorum.http.openapi_schemas import bytes_document
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 

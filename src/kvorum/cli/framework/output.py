@@ -21,7 +21,7 @@ from typing import Final, TextIO
 
 from msgspec import to_builtins
 
-from kvorum.admin.json_views import member_name
+from kvorum.api.admin.json_views import member_name
 from kvorum.base.operating_system import TERMINAL_DEVICE
 from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, is_printable
 from kvorum.base.text_encoding import cut_text

@@ -13,7 +13,7 @@ from itertools import islice
 from shlex import quote
 from typing import Annotated, BinaryIO, Final
 
-from kvorum.admin.json_views import text_document
+from kvorum.api.admin.json_views import text_document
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,

@@ -9,6 +9,9 @@ from pathlib import Path
 from threading import Thread
 from typing import Annotated, Final
 
+from kvorum.api.dynamodb_server.runtime import add_native_port
+from kvorum.api.emulator.behaviors import Behavior, behaviors_without
+from kvorum.api.emulator.service import EmulatorApi
 from kvorum.base.overrides import override
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.error_handling import using
@@ -19,9 +22,6 @@ from kvorum.cli.node.serve import ParentDescriptor, ReadyDescriptor, report_read
 from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import SECURE_VARIABLE
-from kvorum.dynamodb_server.runtime import add_native_port
-from kvorum.emulator.behaviors import Behavior, behaviors_without
-from kvorum.emulator.service import EmulatorApi
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.topology import (
@@ -159,7 +159,7 @@ def dynamodb(
         Service(addresses["--listen"], partial(_LoadedApi, behaviors=behaviors, loader=loader))
     ]
     if "--admin" in addresses:
-        from kvorum.admin.server import AdminPort  # Imported here, so that tests start faster.
+        from kvorum.api.admin.server import AdminPort  # Imported here, so that tests start faster.
 
         services.append(Service(addresses["--admin"], AdminPort))
     exit_code = 0

@@ -8,10 +8,10 @@ from tempfile import TemporaryDirectory
 from threading import Lock
 from typing import Annotated, Any, Final, NamedTuple
 
+from kvorum.api.emulator.behaviors import Behavior, behaviors_named
 from kvorum.cli.framework.error_handling import REFUSED, using
 from kvorum.cli.framework.output import BOLD, RED, Styled, out
 from kvorum.cli.local.dynamodb import Parameters, SeedFolder, table_loader
-from kvorum.emulator.behaviors import Behavior, behaviors_named
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.testing.check.report import finding_lines, title_of
 from kvorum.testing.command import verdicts

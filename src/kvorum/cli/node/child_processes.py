@@ -23,7 +23,7 @@ from typing import Any, Final, Self
 import msgspec
 from msgspec.structs import asdict
 
-from kvorum.admin.json_views import text_document
+from kvorum.api.admin.json_views import text_document
 from kvorum.base.build_info import started_by
 from kvorum.base.operating_system import bind_server_socket, require_posix
 from kvorum.base.retry import ProgressTimeout, work_done

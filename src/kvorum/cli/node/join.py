@@ -15,7 +15,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
+from kvorum.api.admin.rebalance_progress import (
+    planned_transfers,
+    rough_duration_text,
+    seconds_to_move,
+)
 from kvorum.base.backoff import Backoff
 from kvorum.base.retry import retry_transient
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to

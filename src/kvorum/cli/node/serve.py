@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from kvorum.api.dynamodb_server.runtime import add_native_port
 from kvorum.base.config import MEANINGS
 from kvorum.cli.framework.common_options import EngineName, directory
 from kvorum.cli.node.join import (
@@ -27,7 +28,6 @@ from kvorum.cli.node.settings import (
 )
 from kvorum.cli.node.starting_topology import starts_from_file
 from kvorum.client.net.addresses import Address
-from kvorum.dynamodb_server.runtime import add_native_port
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.server.disk.datadir import check_unlocked
@@ -43,7 +43,7 @@ from kvorum.server.process import (
 from kvorum.server.signals import Signals, StoppedEarly
 
 if TYPE_CHECKING:
-    from kvorum.http.server import HttpServer
+    from kvorum.api.http.server import HttpServer
 
 Name = Annotated[str, "--name NAME", "The name of this node or machine in the cluster."]
 DataDirectory = Annotated[
@@ -359,15 +359,15 @@ def _services(addresses: dict[str, Address]) -> dict[str, Service]:
     # The services are imported only when needed, so that other nodes and commands start faster.
     factories: dict[str, Callable[[RunningNode, Address], HttpServer]] = {}
     if "--http" in addresses:
-        from kvorum.rest.api import RestApi
+        from kvorum.api.rest.api import RestApi
 
         factories["--http"] = RestApi.of_node
     if "--admin" in addresses:
-        from kvorum.admin.server import AdminPort
+        from kvorum.api.admin.server import AdminPort
 
         factories["--admin"] = AdminPort
     if "--dynamodb" in addresses:
-        from kvorum.dynamodb_server.service import DynamoApi
+        from kvorum.api.dynamodb_server.service import DynamoApi
 
         factories["--dynamodb"] = DynamoApi.of_node
     return {option: Service(addresses[option], factory) for option, factory in factories.items()}

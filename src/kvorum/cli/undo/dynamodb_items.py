@@ -4,6 +4,10 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.api.dynamodb.errors import Failure
+from kvorum.api.dynamodb.leader_functions import decode_item, encode_in_order, item_digest, json_of
+from kvorum.api.dynamodb.schema.attribute_values import checked_item
+from kvorum.api.dynamodb.schema.key_encoding import key_bytes
 from kvorum.backup.continuous.transactions import lock_in
 from kvorum.backup.expired_values import is_expiry_tombstone
 from kvorum.backup.undo.contents import NO_CONTENTS, Contents, Entry, visible_in
@@ -16,10 +20,6 @@ from kvorum.cli.framework.output import shown
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of
 from kvorum.client.ops.requests import Request
 from kvorum.client.sync_client import Client
-from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.leader_functions import decode_item, encode_in_order, item_digest, json_of
-from kvorum.dynamodb.schema.attribute_values import checked_item
-from kvorum.dynamodb.schema.key_encoding import key_bytes
 from kvorum.errors import BadRequest, KvorumError, Overloaded, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution

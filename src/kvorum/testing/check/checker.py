@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import pytest
 
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.trial import Cause, Effect, Result, Selection
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.trial import Cause, Effect, Result, Selection
 from kvorum.testing.check.hidden_runs import HiddenRun
 from kvorum.testing.check.page_keys import KeyUse, PageKeys
 from kvorum.testing.check.partial_results import Handling, Observation, neglects_in

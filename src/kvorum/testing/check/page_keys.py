@@ -24,9 +24,9 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.trial import Cause
 from kvorum.base.overrides import override
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.trial import Cause
 from kvorum.testing.botocore_requests import has_botocore
 from kvorum.testing.check.partial_results import Handling, Observation
 from kvorum.testing.strict.call_sites import SDKS, CallSite, Line

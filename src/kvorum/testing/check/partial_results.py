@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.trial import Cause, Effect, Result
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.trial import Cause, Effect, Result
 from kvorum.testing.strict.call_sites import Line
 
 

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.trial import Cause, Effect, Result, Selection
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.trial import Cause, Effect, Result, Selection
 from kvorum.testing.check.page_keys import KeyUse, Usage
 from kvorum.testing.strict.call_sites import Line
 

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 import msgspec
 
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.item_calls import BATCHES, PAGES
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.item_calls import BATCHES, PAGES
 from kvorum.testing.command.forwarding import Document, Request
 from kvorum.testing.strict.call_sites import Line
 

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from kvorum.emulator import request_headers
+from kvorum.api.emulator import request_headers
 from kvorum.testing.dynamodb import TIMEOUT_SECONDS
 
 # The headers that describe one connection or the framing of a body, and so are not forwarded.

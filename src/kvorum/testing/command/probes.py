@@ -15,9 +15,9 @@ from urllib.parse import quote
 
 import msgspec
 
-from kvorum.emulator import request_headers
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.strict.pages import PAGE_ITEMS
+from kvorum.api.emulator import request_headers
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.strict.pages import PAGE_ITEMS
 from kvorum.testing.command.calls import Call, call_of
 from kvorum.testing.command.forwarding import TARGET, Document, Request, Response, Send
 from kvorum.testing.strict.accepted_findings import AcceptedFindings

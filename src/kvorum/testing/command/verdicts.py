@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.strict.pages import FIX as FIX_OF_PAGES
+from kvorum.api.emulator.behaviors import Behavior
+from kvorum.api.emulator.strict.pages import FIX as FIX_OF_PAGES
 from kvorum.testing.command.calls import GENERATED, Call, Frame, is_test, line_of
 from kvorum.testing.command.probes import UNPROCESSED
 from kvorum.testing.strict.call_sites import Line

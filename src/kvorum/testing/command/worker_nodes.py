@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.emulator.behaviors import Behavior
+from kvorum.api.emulator.behaviors import Behavior
 from kvorum.errors import CommandFailed
 from kvorum.testing.command.forwarding import Connection, Request, Response, Send
 from kvorum.testing.dynamodb import DynamoDB, dynamodb_node

@@ -12,7 +12,7 @@ from itertools import takewhile
 from pathlib import PurePath
 from typing import Final
 
-from kvorum.emulator.behaviors import Behavior, behaviors_named
+from kvorum.api.emulator.behaviors import Behavior, behaviors_named
 from kvorum.testing.strict.call_sites import Line
 
 # The names of behaviors follow, and then optionally a reason.

@@ -6,7 +6,7 @@ from urllib.parse import quote, urlsplit
 
 import pytest
 
-from kvorum.emulator import request_headers
+from kvorum.api.emulator import request_headers
 from kvorum.testing.botocore_requests import intercept
 from kvorum.testing.strict.accepted_findings import AcceptedFindings
 from kvorum.testing.strict.call_sites import CallSite, CallSites, Line

@@ -139,7 +139,8 @@ class Welcome(Message, tag=2):
     layout: str = "ring"  # The ``Layout`` of the node's records, which a new member adopts.
     is_blank: bool = False  # The node has a new disk, and may lack tables (``confirmation.py``).
     timed_terms: bool = False  # The node can lead in timed Raft terms (``raft/terms.py``).
-    relative_event_ids: bool = False  # The node's HTTP API accepts them (``rest/event_ids.py``).
+    # The node's HTTP API accepts them (``api/rest/event_ids.py``).
+    relative_event_ids: bool = False
 
 
 class Reject(Message, tag=3):

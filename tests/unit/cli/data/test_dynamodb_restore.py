@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvorum.api.dynamodb.store.catalog import TableRecord
+from kvorum.api.dynamodb.tool_operations import _owns_storage_names
 from kvorum.backup.data_file import BackupRow, empty_snapshot
 from kvorum.backup.leaf_index import LeafIndex
 from kvorum.backup.state import BackupState
 from kvorum.cli.data.dynamodb_restore import TableRestore
-from kvorum.dynamodb.store.catalog import TableRecord
-from kvorum.dynamodb.tool_operations import _owns_storage_names
 from kvorum.model.dynamodb_locks import ABORTED, COMMITTED, Lock, commit_record_key, locked
 from kvorum.model.key_hashing import Locator
 from kvorum.model.records.record import NO_PUT_ID, lww_record, pack_value

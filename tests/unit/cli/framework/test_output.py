@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from kvorum.admin.json_views import duration_text, instant_text
+from kvorum.api.admin.json_views import duration_text, instant_text
 from kvorum.cli.framework import output
 from kvorum.cli.framework.output import RED, Styled, out, shown, size_text
 

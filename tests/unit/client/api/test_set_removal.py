@@ -10,12 +10,12 @@ from decimal import Decimal
 import pytest
 
 import kvorum
+from kvorum.api.rest.crdt_updates import encode_change
 from kvorum.cli import main
 from kvorum.cli.framework import common_options
 from kvorum.client.arguments import BYTES, PutOptions
 from kvorum.client.ops.requests import make_change
 from kvorum.model.quorum import Resolution
-from kvorum.rest.crdt_updates import encode_change
 from kvorum.testing import Cluster
 
 Old = make_dataclass("Grant", [("role", str)], frozen=True)

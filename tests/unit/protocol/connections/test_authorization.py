@@ -4,6 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvorum.api.rest import url_parsing
+from kvorum.api.rest.routes import ROUTES
+from kvorum.api.rest.routes import need_of as rest_need_of
 from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import NOT_ALLOWED, THROTTLED
 from kvorum.model.consumers import ConsumerId
@@ -21,9 +24,6 @@ from kvorum.model.users import (
 )
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.request_handlers import ANY_USER, NO_RIGHT, RequiredRight
-from kvorum.rest import url_parsing
-from kvorum.rest.routes import ROUTES
-from kvorum.rest.routes import need_of as rest_need_of
 from kvorum.wire import messages as wire
 from kvorum.wire.client_frames import (
     LEADER_SCAN,

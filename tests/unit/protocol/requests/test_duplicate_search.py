@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.rest.headers import PutId
-from kvorum.rest.put_ids import PutIdGenerator
+from kvorum.api.rest.headers import PutId
+from kvorum.api.rest.put_ids import PutIdGenerator
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.testing import Cluster
 from kvorum.wire.client_frames import CHANGE, DEFAULT, READ_FIRST, TOMBSTONE

@@ -6,13 +6,13 @@ from typing import Any, cast
 
 import pytest
 
-from kvorum.admin.cluster_client import Cluster
-from kvorum.admin.server import AdminPort
+from kvorum.api.admin.cluster_client import Cluster
+from kvorum.api.admin.server import AdminPort
+from kvorum.api.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.base.config import NodeConfig
 from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import NOT_OWNER
-from kvorum.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.inbound import (

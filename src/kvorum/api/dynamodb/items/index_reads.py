@@ -1,0 +1,218 @@
+"""Follows the entries of a secondary index to their items (see ``store/index_maintenance.py``).
+
+Entries are read before their items, so a write can change an item's index key in between. The item
+is then put at its new position, if that is in the range that the page covers. A page never has an
+item twice.
+
+A Query may need several reads of entries, between which an item can move from the unread part of
+the range to the part that was read. If the index's partition has changed between the reads, its
+Raft log supplies the entries that were added. A Scan spans many partitions, and does not do this.
+"""
+
+from functools import partial
+from typing import NamedTuple
+
+from kvorum.api.dynamodb.api_call import ApiCall
+from kvorum.api.dynamodb.errors import Failure
+from kvorum.api.dynamodb.items.page_builder import PageBuilder
+from kvorum.api.dynamodb.leader_functions import RELEASE_ENTRY, decode_entry, encode, json_of
+from kvorum.api.dynamodb.node_call import NodeRequest
+from kvorum.api.dynamodb.runtime import Steps
+from kvorum.api.dynamodb.schema.attribute_values import QUOTES_MAX
+from kvorum.api.dynamodb.schema.item_json import attributes_in
+from kvorum.api.dynamodb.store.bulk_reads import bulk_get
+from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
+from kvorum.api.dynamodb.store.commit_records import resolve_locks
+from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
+from kvorum.api.dynamodb.store.log_reader import end_of, log_request, start_of
+from kvorum.base.durations import CLAIM_ABANDONED_AFTER
+from kvorum.features.atomic.raft.entry import changes_of
+from kvorum.model.key_hashing import SORT_KEY_OFFSET
+from kvorum.model.records.record import HEAD_BYTES, Value
+from kvorum.model.records.stored_record import record_of
+from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
+
+Rows = list[tuple[bytes, bytes]]  # Index entries with their engine keys.
+
+
+class _IndexedItem(NamedTuple):
+    position: bytes  # The engine key of the entry for the item's current index key.
+    key: StorageKey
+    value: bytes
+    has_moved: bool  # Whether the item was found through an entry at another position.
+
+
+class IndexReader:
+    """Fills one page with the items whose entries are between two engine keys."""
+
+    def __init__(
+        self,
+        call: ApiCall,
+        page: PageBuilder,
+        index: SecondaryIndex,
+        bounds: tuple[bytes, bytes],
+        partition_key: bytes = b"",
+        reverse: bool = False,
+    ) -> None:
+        """A Query passes the ``partition_key`` that all of its entries have."""
+        self._call = call
+        self._page = page
+        self._index = index
+        self._low, self._high = bounds
+        self._partition_key = partition_key
+        self._reverse = reverse
+        self._reached = b""  # The engine key up to which all entries have been followed.
+        self._added: dict[StorageKey, _IndexedItem] = {}
+        self._moved: dict[StorageKey, _IndexedItem] = {}
+        self._log_ends: list[int] = []  # Where the Raft log ended at each of a Query's reads.
+
+    def add(self, read: LeaderScanResult) -> Steps[None]:
+        """Add the items of the next entries to the page, until it is full."""
+        call, page, rows = self._call, self._page, read.rows
+        self._reached = read.start if self._reverse else read.end
+        if self._partition_key and read.log_end:
+            self._log_ends.append(read.log_end)
+        stale: Rows = []
+        while rows and not page.is_full:
+            count = page.wanted(len(rows))
+            lookup, rows = self._lookup(rows[:count]), rows[count:]
+            while not lookup.is_done and not page.is_full:
+                yield from self._add_items((yield from lookup.next_items()))
+            page.skipped += len(lookup.stale)
+            stale += lookup.stale
+        if stale and self._partition_key:
+            yield from _remove_abandoned(call, page.table, self._index, stale, self._partition_key)
+
+    def _lookup(self, rows: Rows) -> "_Lookup":
+        page = self._page
+        return _Lookup(self._call, page.table, self._index, rows, attributes=page.attributes_used)
+
+    def _add_items(self, items: list[_IndexedItem]) -> Steps[None]:
+        new: list[_IndexedItem] = []
+        for item in items:
+            if item.has_moved:
+                self._note_moved(item)
+            elif item.key not in self._added:
+                self._added[item.key] = item
+                new.append(item)
+        yield from self._page.add(self._call, [item.value for item in new])
+        if self._page.is_full:
+            self._reached = new[-1].position
+
+    def _note_moved(self, item: _IndexedItem) -> None:
+        if self._is_covered(item.position):
+            self._moved.setdefault(item.key, item)
+
+    def _is_covered(self, position: bytes) -> bool:
+        return self._low <= position < self._high
+
+    def finish(self) -> Steps[None]:
+        """Insert the items that have moved within the range that the page covers."""
+        if self._page.is_full and self._reverse:
+            self._low = self._reached
+        elif self._page.is_full:
+            self._high = self._reached
+        if rows := (yield from self._entries_added_between_reads()):
+            lookup = self._lookup(rows)
+            while not lookup.is_done:
+                for item in (yield from lookup.next_items()):
+                    self._note_moved(item)
+        missing = [
+            item
+            for item in self._moved.values()
+            if item.key not in self._added and self._is_covered(item.position)
+        ]
+        if missing:
+            items = sorted([*self._added.values(), *missing], reverse=self._reverse)
+            yield from self._page.rebuild(self._call, [item.value for item in items])
+
+    def _entries_added_between_reads(self) -> Steps[Rows]:
+        call = self._call
+        first, end = min(self._log_ends, default=0), max(self._log_ends, default=0)
+        entries: dict[bytes, bytes] = {}
+        while first < end:
+            partition = call.node.ring.partition_of_engine_key(self._low)
+            (payload,) = yield from call.send_all(
+                [log_request(self._index.id, partition, first, end)]
+            )
+            assert payload is not None
+            read = decode_scan_result(payload)
+            if not start_of(read) == first < end_of(read):
+                raise Failure(
+                    "ServiceUnavailable",
+                    "The index's partition has got a new leader during the query. Try again",
+                )
+            first = end_of(read)
+            for key, stored in [change for _, entry in read.rows for change in changes_of(entry)]:
+                value = Value(record_of(stored)[HEAD_BYTES:])
+                if self._is_covered(key) and not value.tombstone:
+                    entries[key] = value.data
+        return list(entries.items())
+
+
+def _remove_abandoned(
+    call: ApiCall, table: DynamoTable, index: SecondaryIndex, rows: Rows, partition_key: bytes
+) -> Steps[None]:
+    before = call.node.clocks.wall - CLAIM_ABANDONED_AFTER.us
+    old = [row for row in rows if all(at < before for at in decode_entry(row[1]).claims.values())]
+    # The write that made a claim may still be in some Raft log, so the leaders must confirm.
+    lookup = _Lookup(call, table, index, old, from_leaders=True)
+    while not lookup.is_done:
+        yield from lookup.next_items()
+    releases: list[NodeRequest] = []
+    for key, value in lookup.stale:
+        entry_key = partition_key, key[SORT_KEY_OFFSET:]
+        tokens = encode(list(decode_entry(value).claims))
+        releases.append(call.change_request(index.id, entry_key, RELEASE_ENTRY, tokens))
+    yield from call.try_send_all(releases)
+
+
+class _Lookup:
+    """Reads the items of index entries, and collects the entries that their items do not match."""
+
+    def __init__(
+        self,
+        call: ApiCall,
+        table: DynamoTable,
+        index: SecondaryIndex,
+        rows: Rows,
+        from_leaders: bool = False,
+        attributes: dict[str, None] | None = None,
+    ) -> None:
+        """Items are reduced to ``attributes``, so that a page of keys holds no large values."""
+        self._attributes = attributes
+        self._call = call
+        self._index = index
+        item_keys = [table.schema.key_of(decode_entry(value).key) for _, value in rows]
+        self._gets = bulk_get(call, table.id, item_keys, from_leaders)
+        self._unchecked = zip(rows, item_keys, strict=True)
+        self.stale: Rows = []
+
+    @property
+    def is_done(self) -> bool:
+        return self._gets.is_done
+
+    def next_items(self) -> Steps[list[_IndexedItem]]:
+        """Check the next entries, and return those of their items that are still in the index."""
+        call, index = self._call, self._index
+        engine_key = call.node.requests.locator.engine_key
+        names = self._attributes or set(index.schema.names)
+        values = yield from resolve_locks(call, (yield from self._gets.next()))
+        items: list[_IndexedItem] = []
+        for value, (row, item_key) in zip(values, self._unchecked, strict=False):
+            if value is None:
+                self.stale.append(row)
+                continue
+            json = json_of(value)
+            if len(json) <= QUOTES_MAX:  # Too short to need a thread.
+                decoded = attributes_in(json, names)
+            else:
+                decoded = yield from call.compute(json, partial(attributes_in, json, names))
+            entry_key = index_entry_key(index.schema, decoded, digest_of(item_key))
+            position = b"" if entry_key is None else engine_key(index.id, *entry_key)
+            if position != row[0]:
+                self.stale.append(row)
+            if position:
+                json = encode(decoded) if self._attributes else json
+                items.append(_IndexedItem(position, item_key, json, position != row[0]))
+        return items

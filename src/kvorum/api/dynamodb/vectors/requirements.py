@@ -1,0 +1,45 @@
+"""What a cluster needs for vector indexes: a recent release on every member, NumPy, and time."""
+
+from importlib.util import find_spec
+from typing import Final
+
+from kvorum.api.dynamodb.errors import Failure, invalid
+from kvorum.protocol.core import Core
+from kvorum.wire.messages.vectors import VectorQuery
+
+# A search may take this many request timeouts, because it may have to read all vectors from disk.
+SEARCH_TIMEOUTS: Final = 5
+# Completes a sentence about a node.
+NEEDS_NUMPY: Final = (
+    "cannot import NumPy, which a cluster needs for vector search. Run `pip install"
+    " 'kvorum[vector]'` on every node, and restart the nodes that have reported this error"
+)
+
+
+def is_single_node(core: Core) -> bool:
+    """Return whether the node is alone, as in development, where a search may do without NumPy."""
+    return len(core.ring.topology.members) == 1
+
+
+def check_cluster(core: Core) -> None:
+    """Raise ``Failure`` unless a vector index may be created.
+
+    An earlier release would neither maintain the index nor keep its definition.
+    """
+    others = [member for member in core.ring.topology.members if member.id != core.me]
+    features = core.peer_features
+    # A member that is connected only on demand may have been upgraded since its last handshake.
+    connected = [member for member in others if member.id not in core.env.on_demand]
+    if outdated := [one.name for one in connected if features.lacks(one.id, VectorQuery)]:
+        raise invalid(
+            "A vector index cannot be created yet, because some nodes run a release without vector"
+            f" search. Upgrade these nodes first: {', '.join(outdated)}"
+        )
+    if unknown := [one.name for one in connected if not features.handles(one.id, VectorQuery)]:
+        raise Failure(
+            "ServiceUnavailable",
+            "A vector index cannot be created now, because this node has not reached some nodes"
+            f" since it started, and does not know their release: {', '.join(unknown)}",
+        )
+    if not is_single_node(core) and find_spec("numpy") is None:
+        raise invalid(f"This node {NEEDS_NUMPY}")

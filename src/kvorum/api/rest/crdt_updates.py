@@ -1,0 +1,97 @@
+"""``POST /tables/NAME/keys/KEY``: updates elements of a set or map, or adds to a counter."""
+
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.api.http.errors import HttpProblem
+from kvorum.api.http.headers import require_json
+from kvorum.api.rest.keys import KeyPut
+from kvorum.api.rest.request_schemas import decode_body
+from kvorum.api.rest.url_parsing import RequestHead
+from kvorum.base.overrides import override
+from kvorum.client.api.crdt_types import map_change, set_change
+from kvorum.client.arguments import JSON
+from kvorum.errors import KvorumError
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, REMOVE_EQUAL_JSON, with_option
+
+
+class Change(msgspec.Struct, forbid_unknown_fields=True):
+    """An update of a set, map or counter.
+
+    A set accepts `add` and `remove` with lists of elements. A map accepts `set` with fields, and
+    `remove` with a list of field names. A counter accepts `add` with an integer.
+    """
+
+    set: dict[str, msgspec.Raw] = {}
+    # Elements to add to a set, or the amount to add to a counter.
+    add: list[msgspec.Raw] | int = []
+    remove: list[msgspec.Raw] = []
+
+
+_change = msgspec.json.Decoder(Change)
+USAGE_BY_RESOLUTION: Final = {
+    Resolution.SET: 'a set takes {"add": [ELEMENT, ...], "remove": [ELEMENT, ...]}',
+    Resolution.MAP: 'a map takes {"set": {NAME: VALUE, ...}, "remove": [NAME, ...]}',
+    Resolution.COUNTER: 'a counter takes {"add": NUMBER}',
+}
+
+EMPTY_UPDATE: Final = "the update is empty; specify an element, or use PATCH to set only the expiry"
+
+
+class KeyChange(KeyPut):
+    """A request that updates a set, map or counter."""
+
+    __slots__ = ()
+
+    def __init__(self, head: RequestHead) -> None:
+        super().__init__(head)
+        require_json(head.headers)
+
+    @override
+    def begin(self) -> None:
+        """Convert the JSON body to the native encoding of an update, and send the put."""
+        table = self.api.table_named(self._head.table.decode("latin-1"))
+        resolution = table.resolution if table else Resolution.SET
+        # Parse the body only if the table holds sets, maps or counters. For any other table, the
+        # node rejects the update with a message that is more helpful than a parse error.
+        if resolution >= Resolution.SET:
+            self.body = encode_change(self.body, resolution)
+            if self.options.ttl_seconds and resolution is not Resolution.COUNTER:
+                self.body = with_option(self.body, EXACT_LIFETIME)
+        super().begin()
+
+
+def encode_change(body: bytes, resolution: Resolution) -> bytes:
+    """Encode the update in a JSON body. Raises ``HttpProblem`` if it is invalid.
+
+    Values are decoded with the codec that Python clients use.
+    """
+    usage = USAGE_BY_RESOLUTION[resolution]
+    try:
+        change = decode_body(_change, body)
+    except HttpProblem as problem:
+        raise HttpProblem("bad_body", f"{usage}: {problem.detail}") from None
+    if resolution is Resolution.COUNTER:
+        if change.set or change.remove or not isinstance(change.add, int):
+            raise HttpProblem("bad_body", usage)
+        return b"%d" % change.add
+    is_map = resolution is Resolution.MAP
+    if isinstance(change.add, int) or (change.add if is_map else change.set):
+        raise HttpProblem("bad_body", usage)
+    try:
+        remove: list[Any] = [JSON.decode(bytes(element)) for element in change.remove]
+        if is_map:
+            fields = {name: JSON.decode(bytes(value)) for name, value in change.set.items()}
+            encoded = map_change(JSON, fields, remove)
+        else:
+            elements = [JSON.decode(bytes(element)) for element in change.add]
+            encoded = set_change(JSON, elements, remove)
+            if remove:
+                encoded = with_option(encoded, REMOVE_EQUAL_JSON)
+    except (KvorumError, ValueError, RecursionError) as error:
+        raise HttpProblem("bad_body", str(error)) from None
+    if not encoded:
+        raise HttpProblem("bad_body", EMPTY_UPDATE)
+    return encoded
