@@ -7,7 +7,7 @@ from pathlib import Path
 from textwrap import fill
 from typing import Final
 
-from kvorum.api.admin import metrics
+from kvorum.api.admin.metrics import catalog
 from kvorum.base import config
 from kvorum.base.counters import MEANINGS
 from kvorum.cli.framework.help import argument_text, paragraphs_of
@@ -254,14 +254,14 @@ def metrics_page() -> str:
     parts = [GENERATED_NOTICE, METRICS_HEAD]
     series = {
         metric.name: f"`{metric.name}{{{','.join(metric.labels)}}}`".replace("{}", "")
-        for metric in metrics.describe()
+        for metric in catalog.describe()
     }
-    diagnostic = [metrics.PREFIX + name for name in sorted(DIAGNOSTIC_METRICS)]
-    only_named = {*diagnostic, *(f"{metrics.PREFIX}{name}_total" for name in MEANINGS)}
+    diagnostic = [catalog.PREFIX + name for name in sorted(DIAGNOSTIC_METRICS)]
+    only_named = {*diagnostic, *(f"{catalog.PREFIX}{name}_total" for name in MEANINGS)}
     for kind, heading in KINDS_OF_METRICS.items():
         rows = [
             f"- {series[metric.name]}: {metric.meaning}"
-            for metric in metrics.describe()
+            for metric in catalog.describe()
             if metric.kind == kind and metric.name not in only_named
         ]
         parts += [f"## {heading}\n", "\n".join(rows) + "\n"]

@@ -13,7 +13,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 # These parts of src/kvorum are used only by nodes and by commands that refuse to run on Windows.
 # Every other module, including any new one, must pass the type check for Windows.
 POSIX_ONLY: Final = (
-    "api/admin/metrics.py",
+    "api/admin/metrics/catalog.py",
     "cli/node/compile.py",
     "cli/node/multi_core.py",
     "cli/node/child_processes.py",

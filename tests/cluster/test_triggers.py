@@ -21,7 +21,7 @@ from aws_lambda_powertools.utilities.batch import (
 )
 
 import kvorum
-from kvorum.api.admin.consumer_status import consumer_state
+from kvorum.api.admin.status.consumer_status import consumer_state
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.dynamodb import DynamoRequest
 from kvorum.client.net.credentials import format_connection_url, read_ca

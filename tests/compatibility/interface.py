@@ -293,9 +293,9 @@ def fields_of(content: Any, openapi: Any) -> list[str]:
 
 def metric_interface() -> Promises:
     """List the metrics with their kinds and labels."""
-    from kvorum.api.admin import metrics
+    from kvorum.api.admin.metrics import catalog
 
-    return {metric.name: [metric.kind, *metric.labels] for metric in metrics.describe()}
+    return {metric.name: [metric.kind, *metric.labels] for metric in catalog.describe()}
 
 
 def interface(data: str, admin: str) -> Interface:

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from unittest import mock
 
-from kvorum.api.admin.restart_check import check_restart
+from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.backup import repository
 from kvorum.base.config import NodeConfig
 from kvorum.cli.framework import common_options

@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin import availability
-from kvorum.api.admin.availability import _outage_seen_by
+from kvorum.api.admin.status import availability
+from kvorum.api.admin.status.availability import _outage_seen_by
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.protocol.health.handover import Handover

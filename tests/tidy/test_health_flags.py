@@ -24,18 +24,18 @@ READERS = {
     # For speed, the replica enforces the polled condition `DISK_EXHAUSTED` directly.
     "others_have_majority": ("protocol/requests/replica_handler.py",),
     "is_copy": (),
-    # The fields of a status. ``api/admin/abilities.py`` reads them for older nodes.
-    "non_voting": ("api/admin/abilities.py",),
-    "uses_reserve": ("api/admin/abilities.py",),
-    "damage_found": ("api/admin/abilities.py",),
-    "sync_hung": ("api/admin/abilities.py", "api/admin/status.py"),
+    # The fields of a status. ``api/admin/status/abilities.py`` reads them for older nodes.
+    "non_voting": ("api/admin/status/abilities.py",),
+    "uses_reserve": ("api/admin/status/abilities.py",),
+    "damage_found": ("api/admin/status/abilities.py",),
+    "sync_hung": ("api/admin/status/abilities.py", "api/admin/status/node_states.py"),
     "copy_awaits": (
-        "api/admin/abilities.py",
-        "api/admin/status.py",
+        "api/admin/status/abilities.py",
+        "api/admin/status/node_states.py",
         "cli/cluster/clear_rollback.py",
     ),
-    "answer.writable": ("api/admin/abilities.py", "api/admin/status.py"),
-    "status.writable": ("api/admin/leave_capacity.py",),
+    "answer.writable": ("api/admin/status/abilities.py", "api/admin/status/node_states.py"),
+    "status.writable": ("api/admin/status/leave_capacity.py",),
 }
 
 

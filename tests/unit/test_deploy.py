@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kvorum.api.admin.metrics import describe
+from kvorum.api.admin.metrics.catalog import describe
 from kvorum.cli.data.backup import backup
 from kvorum.cli.framework.parser import parameters_of, parse
 from kvorum.cli.node.serve import serve

@@ -7,7 +7,7 @@ change that was based on an outdated replica count.
 from collections.abc import Container
 from typing import Literal
 
-from kvorum.api.admin.leave_capacity import check_disk_space
+from kvorum.api.admin.status.leave_capacity import check_disk_space
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.kubernetes.api import Api

@@ -9,8 +9,8 @@ from enum import Enum, auto
 from http import HTTPStatus
 from typing import Final
 
-from kvorum.api.admin.abilities import restrictions_of
-from kvorum.api.admin.restart_check import temporary_obstacles
+from kvorum.api.admin.status.abilities import restrictions_of
+from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.kubernetes.api import Api, ApiError, is_deleted
 from kvorum.kubernetes.lease import Lease

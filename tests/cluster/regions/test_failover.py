@@ -17,7 +17,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 import kvorum
-from kvorum.api.admin.region_status import Region, regions_of
+from kvorum.api.admin.status.region_status import Region, regions_of
 from kvorum.cli.node.child_processes import NodePorts, free_ports
 from kvorum.client.net.addresses import Address
 from tests.support.command_line import kvorum as typed

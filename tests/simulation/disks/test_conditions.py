@@ -8,10 +8,10 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.fault_tolerance import margin_of
-from kvorum.api.admin.restart_check import check_restart
-from kvorum.api.admin.status import available_members, readable_members
+from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
+from kvorum.api.admin.status.fault_tolerance import margin_of
+from kvorum.api.admin.status.node_states import available_members, readable_members
+from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from kvorum.api.admin.restart_check import check_restart
-from kvorum.api.admin.status import faults_of
+from kvorum.api.admin.status.node_states import faults_of
+from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND, lowered
 from kvorum.errors import ChangesLost, Conflict, KvorumError
 from kvorum.features.atomic.feature import AtomicTables

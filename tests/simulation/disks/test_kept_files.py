@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.api.admin.status import faults_of
+from kvorum.api.admin.status.node_states import faults_of
 from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
 from kvorum.simulator.plans.plan import PlannedFault

@@ -7,8 +7,8 @@ from itertools import count
 
 import pytest
 
-from kvorum.api.admin.rebalance_progress import moves_of
-from kvorum.api.admin.restart_check import temporary_obstacles
+from kvorum.api.admin.status.rebalance_progress import moves_of
+from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import lowered
 from kvorum.cli.cluster import convert_layout

@@ -5,7 +5,7 @@ from typing import Final
 import pytest
 
 import kvorum
-from kvorum.api.admin.rebalance_progress import moves_of, moves_text
+from kvorum.api.admin.status.rebalance_progress import moves_of, moves_text
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.testing import Cluster

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.api.admin.rebalance_progress import moves_of
-from kvorum.api.admin.restart_check import temporary_obstacles
-from kvorum.api.admin.status import problems_of
+from kvorum.api.admin.status.node_states import problems_of
+from kvorum.api.admin.status.rebalance_progress import moves_of
+from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.simulator.plans.plan import Plan

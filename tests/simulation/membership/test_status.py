@@ -3,7 +3,7 @@
 import pytest
 
 import kvorum
-from kvorum.api.admin.rebalance_progress import moves_of, moves_text
+from kvorum.api.admin.status.rebalance_progress import moves_of, moves_text
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions

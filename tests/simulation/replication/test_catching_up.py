@@ -5,7 +5,7 @@ from typing import Final
 
 import pytest
 
-from kvorum.api.admin.restart_check import check_restart
+from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.testing import Cluster

@@ -4,9 +4,9 @@ import logging
 from contextlib import suppress
 from random import Random
 
-from kvorum.api.admin.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.fault_tolerance import margin_of
-from kvorum.api.admin.status import available_members, readable_members
+from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
+from kvorum.api.admin.status.fault_tolerance import margin_of
+from kvorum.api.admin.status.node_states import available_members, readable_members
 from kvorum.base.config import NodeConfig
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in

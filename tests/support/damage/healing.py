@@ -11,7 +11,7 @@ from pathlib import Path
 
 import psutil
 
-from kvorum.api.admin.restart_check import temporary_obstacles
+from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError
 from kvorum.model.keyspace import SPACE_RECORDS

@@ -10,10 +10,10 @@ from typing import Any, Final, cast
 
 from prometheus_client import generate_latest
 
-from kvorum.api.admin.consumer_status import NO_CONSUMERS, ConsumerState
-from kvorum.api.admin.metrics import begin_scrape
-from kvorum.api.admin.metrics_encoder import MetricsEncoder
+from kvorum.api.admin.metrics.catalog import begin_scrape
+from kvorum.api.admin.metrics.encoder import MetricsEncoder
 from kvorum.api.admin.server import AdminPort
+from kvorum.api.admin.status.consumer_status import NO_CONSUMERS, ConsumerState
 from kvorum.base.counters import OperationCounts
 from kvorum.client.net.addresses import Address
 from kvorum.server.environment import Event

@@ -17,8 +17,8 @@ from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 from kvorum.api.admin.origin_check import SECURITY_HEADERS
-from kvorum.api.admin.repair_status import TO_DO, WORK
 from kvorum.api.admin.routes import PAGES, ROUTES
+from kvorum.api.admin.status.repair_status import TO_DO, WORK
 from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
 
 Json = dict[str, Any]

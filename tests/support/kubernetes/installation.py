@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import kvorum
-from kvorum.api.admin.rebalance_progress import planned_transfers
+from kvorum.api.admin.status.rebalance_progress import planned_transfers
 from kvorum.model.cluster.topology import Topology
 from tests.support.kubernetes import api
 

@@ -7,9 +7,9 @@ from contextlib import closing
 from enum import IntEnum
 
 import kvorum
-from kvorum.api.admin.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.fault_tolerance import margin_of
-from kvorum.api.admin.status import available_members, readable_members
+from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
+from kvorum.api.admin.status.fault_tolerance import margin_of
+from kvorum.api.admin.status.node_states import available_members, readable_members
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import IncompleteReadWarning

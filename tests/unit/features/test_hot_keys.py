@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.api.admin.hot_keys import Measurement, top_document
+from kvorum.api.admin.status.hot_keys import Measurement, top_document
 from kvorum.cli.cluster import top as top_command
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.errors import BadRequest

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvorum.api.admin.status import problems_of
+from kvorum.api.admin.status.node_states import problems_of
 from kvorum.errors import OVERLOADED
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, AccessLevel

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.api.admin.consumer_status import consumer_state
+from kvorum.api.admin.status.consumer_status import consumer_state
 from kvorum.base.thresholds import CHANGES_PAGE_BYTES, RETENTION_US
 from kvorum.errors import ChangesLost
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import kvorum
-from kvorum.api.admin.consumer_status import consumer_state
+from kvorum.api.admin.status.consumer_status import consumer_state
 from kvorum.client.arguments import BYTES
 from kvorum.client.locks.lease import Lease
 from kvorum.model.tables import DEAD_LETTERS, LEASES

@@ -8,25 +8,14 @@ from typing import Any, Final
 
 from prometheus_client.exposition import choose_encoder
 
-from kvorum.api.admin import item_browser
 from kvorum.api.admin.cluster_client import Cluster
-from kvorum.api.admin.consumer_status import (
-    NO_CONSUMERS,
-    ConsumerMonitor,
-    ConsumerState,
-    async_consumer_state,
-)
-from kvorum.api.admin.explain import explain_document
-from kvorum.api.admin.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
+from kvorum.api.admin.data_page import item_browser
 from kvorum.api.admin.json_views import (
     found_document,
     table_document,
 )
-from kvorum.api.admin.metrics import begin_scrape
-from kvorum.api.admin.metrics_encoder import MetricsEncoder
-from kvorum.api.admin.overview import About, event_document, overview_document, topology_document
-from kvorum.api.admin.repair_status import repairs_document
-from kvorum.api.admin.request_history import INTERVAL, history_document
+from kvorum.api.admin.metrics.catalog import begin_scrape
+from kvorum.api.admin.metrics.encoder import MetricsEncoder
 from kvorum.api.admin.schemas import (
     NUMBER_MAX,
     Health,
@@ -38,7 +27,23 @@ from kvorum.api.admin.schemas import (
     json_response,
     requested_key,
 )
-from kvorum.api.admin.status import status_document
+from kvorum.api.admin.status.consumer_status import (
+    NO_CONSUMERS,
+    ConsumerMonitor,
+    ConsumerState,
+    async_consumer_state,
+)
+from kvorum.api.admin.status.explain import explain_document
+from kvorum.api.admin.status.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
+from kvorum.api.admin.status.node_states import status_document
+from kvorum.api.admin.status.overview import (
+    About,
+    event_document,
+    overview_document,
+    topology_document,
+)
+from kvorum.api.admin.status.repair_status import repairs_document
+from kvorum.api.admin.status.request_history import INTERVAL, history_document
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.query_string import int_parameter
 from kvorum.base.counters import DURATION_BOUNDS, MEANINGS

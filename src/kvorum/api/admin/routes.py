@@ -11,8 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvorum.api.admin.consumer_status import Consumer
-from kvorum.api.admin.data_browser import (
+from kvorum.api.admin.data_page.data_browser import (
     RECORDS_MAX,
     DeleteWish,
     Keys,
@@ -21,28 +20,16 @@ from kvorum.api.admin.data_browser import (
     show_keys,
     show_records,
 )
-from kvorum.api.admin.explain import Explained
-from kvorum.api.admin.handlers import TOP_SECONDS_MAX, Api
-from kvorum.api.admin.hot_keys import KEYS_MAX, Top
-from kvorum.api.admin.item_editor import ItemChanged, ItemWish, change_item
-from kvorum.api.admin.json_views import Found, Stored, Table
-from kvorum.api.admin.overview import (
-    About,
-    NodeOverview,
-    Overview,
-    Ring,
-    ShownEvent,
-    SilentOverview,
-)
-from kvorum.api.admin.record_editor import (
+from kvorum.api.admin.data_page.item_editor import ItemChanged, ItemWish, change_item
+from kvorum.api.admin.data_page.record_editor import (
     ChangeWish,
     Editable,
     change_elements,
     open_record,
     put_value,
 )
-from kvorum.api.admin.repair_status import Repairs
-from kvorum.api.admin.request_history import History
+from kvorum.api.admin.handlers import TOP_SECONDS_MAX, Api
+from kvorum.api.admin.json_views import Found, Stored, Table
 from kvorum.api.admin.schemas import (
     HTML,
     JSON,
@@ -58,7 +45,20 @@ from kvorum.api.admin.schemas import (
     TableName,
     answer_of,
 )
-from kvorum.api.admin.status import SilentNode, SpeakingNode, Status
+from kvorum.api.admin.status.consumer_status import Consumer
+from kvorum.api.admin.status.explain import Explained
+from kvorum.api.admin.status.hot_keys import KEYS_MAX, Top
+from kvorum.api.admin.status.node_states import SilentNode, SpeakingNode, Status
+from kvorum.api.admin.status.overview import (
+    About,
+    NodeOverview,
+    Overview,
+    Ring,
+    ShownEvent,
+    SilentOverview,
+)
+from kvorum.api.admin.status.repair_status import Repairs
+from kvorum.api.admin.status.request_history import History
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.openapi_schemas import (

@@ -5,7 +5,7 @@ import time
 from functools import partial
 from typing import Annotated
 
-from kvorum.api.admin.status import conversion_text, error_text
+from kvorum.api.admin.status.node_states import conversion_text, error_text
 from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import members_named
 from kvorum.cli.cluster.members import POLL_INTERVAL_SECONDS, PROGRESS_LINE_INTERVAL_SECONDS

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import msgspec
 
 from kvorum.api.admin.json_views import text_document
-from kvorum.api.admin.rebalance_progress import evaluate_topology
+from kvorum.api.admin.status.rebalance_progress import evaluate_topology
 from kvorum.cli.framework.member_argument import members_from_texts
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_new

@@ -9,10 +9,10 @@ from typing import Annotated, Final
 
 import msgspec
 
-from kvorum.api.admin.fault_tolerance import margin_without
 from kvorum.api.admin.json_views import instant_text
-from kvorum.api.admin.leave_capacity import check_disk_space
-from kvorum.api.admin.rebalance_progress import (
+from kvorum.api.admin.status.fault_tolerance import margin_without
+from kvorum.api.admin.status.leave_capacity import check_disk_space
+from kvorum.api.admin.status.rebalance_progress import (
     average_per_replica,
     evaluate_topology,
     moves_of,

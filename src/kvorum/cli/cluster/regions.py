@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from kvorum.api.admin.region_status import Region, regions_of
+from kvorum.api.admin.status.region_status import Region, regions_of
 from kvorum.cli.cluster.members import move_primary_region, refuse_region_leave, watch_leave
 from kvorum.cli.cluster.remove_region import Incomplete, declare_lost, lag_text
 from kvorum.cli.framework.common_options import (

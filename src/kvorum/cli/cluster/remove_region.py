@@ -7,7 +7,7 @@
 from typing import Annotated, Final
 
 from kvorum.api.admin.json_views import duration_text
-from kvorum.api.admin.region_status import Region, regions_of
+from kvorum.api.admin.status.region_status import Region, regions_of
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses

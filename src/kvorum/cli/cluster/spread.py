@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from kvorum.api.admin.rebalance_progress import (
+from kvorum.api.admin.status.rebalance_progress import (
     planned_transfers,
     rough_duration_text,
     seconds_to_move,

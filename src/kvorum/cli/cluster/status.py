@@ -8,29 +8,21 @@ from typing import Annotated, Final
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from kvorum.api.admin.availability import atomic_outages
-from kvorum.api.admin.backup_status import Restorable, restorable_of
-from kvorum.api.admin.capacity import capacities_of
-from kvorum.api.admin.consumer_status import (
+from kvorum.api.admin.json_views import counted, duration_text, table_document
+from kvorum.api.admin.status.availability import atomic_outages
+from kvorum.api.admin.status.backup_status import Restorable, restorable_of
+from kvorum.api.admin.status.capacity import capacities_of
+from kvorum.api.admin.status.consumer_status import (
     Consumer,
     activity_text,
     backlog_text,
     consumer_state,
     lag_text,
 )
-from kvorum.api.admin.fault_tolerance import margin_of
-from kvorum.api.admin.hidden_tables import hidden_tables
-from kvorum.api.admin.json_views import counted, duration_text, table_document
-from kvorum.api.admin.network_partitions import NetworkPartitions
-from kvorum.api.admin.rebalance_progress import moves_of, moves_text
-from kvorum.api.admin.region_status import (
-    connectivity_text,
-    regions_of,
-    tombstone_growth_text,
-)
-from kvorum.api.admin.repair_status import Owed, hints_owed
-from kvorum.api.admin.restart_check import RestartCheck, check_restart
-from kvorum.api.admin.status import (
+from kvorum.api.admin.status.fault_tolerance import margin_of
+from kvorum.api.admin.status.hidden_tables import hidden_tables
+from kvorum.api.admin.status.network_partitions import NetworkPartitions
+from kvorum.api.admin.status.node_states import (
     NodeState,
     available_members,
     commands_of,
@@ -43,6 +35,14 @@ from kvorum.api.admin.status import (
     states_of,
     status_document,
 )
+from kvorum.api.admin.status.rebalance_progress import moves_of, moves_text
+from kvorum.api.admin.status.region_status import (
+    connectivity_text,
+    regions_of,
+    tombstone_growth_text,
+)
+from kvorum.api.admin.status.repair_status import Owed, hints_owed
+from kvorum.api.admin.status.restart_check import RestartCheck, check_restart
 from kvorum.base.backoff import Backoff
 from kvorum.base.build_info import COMPILE_ADVICE, is_pure
 from kvorum.base.counters import MEANINGS

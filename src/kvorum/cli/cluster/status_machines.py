@@ -8,10 +8,10 @@ import re
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 
-from kvorum.api.admin.fault_tolerance import Tables, impact_of_stopping
 from kvorum.api.admin.json_views import counted, duration_text
-from kvorum.api.admin.restart_check import RestartCheck
-from kvorum.api.admin.status import NodeState, commands_of, error_text
+from kvorum.api.admin.status.fault_tolerance import Tables, impact_of_stopping
+from kvorum.api.admin.status.node_states import NodeState, commands_of, error_text
+from kvorum.api.admin.status.restart_check import RestartCheck
 from kvorum.cli.cluster.member_selection import kind_of, members_named
 from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out
 from kvorum.client.inspection_results import Statuses, answers_in

@@ -5,7 +5,7 @@ from math import ceil
 from time import monotonic, sleep, strftime
 from typing import Annotated, Final
 
-from kvorum.api.admin.hot_keys import (
+from kvorum.api.admin.status.hot_keys import (
     KEYS_DEFAULT,
     KEYS_MAX,
     LIVE_SECONDS,

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from typing import Annotated, Final
 
-from kvorum.api.admin.consumer_status import (
+from kvorum.api.admin.status.consumer_status import (
     activity_text,
     backlog_text,
     consumer_document,

@@ -2,8 +2,8 @@
 
 from typing import Annotated
 
-from kvorum.api.admin.hidden_tables import hidden_tables
 from kvorum.api.admin.json_views import member_name, table_document
+from kvorum.api.admin.status.hidden_tables import hidden_tables
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,

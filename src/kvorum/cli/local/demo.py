@@ -19,7 +19,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import Annotated, Final
 
-from kvorum.api.admin.rebalance_progress import replicas_in_transit
+from kvorum.api.admin.status.rebalance_progress import replicas_in_transit
 from kvorum.base.retry import ProgressTimeout, retry_transient
 from kvorum.cli.framework.output import BOLD, GREEN, RED, Styled, out, shown
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology

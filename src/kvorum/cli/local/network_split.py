@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvorum.api.admin.region_status import connectivity_text, regions_of
+from kvorum.api.admin.status.region_status import connectivity_text, regions_of
 from kvorum.base.retry import Retry
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.output import out

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple
 
-from kvorum.api.admin.rebalance_progress import planned_transfers
+from kvorum.api.admin.status.rebalance_progress import planned_transfers
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.cluster.members import have_left, moves_ahead, watch_moves
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS

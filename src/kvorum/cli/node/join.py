@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from kvorum.api.admin.rebalance_progress import (
+from kvorum.api.admin.status.rebalance_progress import (
     planned_transfers,
     rough_duration_text,
     seconds_to_move,

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.region_status import regions_of
-from kvorum.api.admin.status import available_members
+from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
+from kvorum.api.admin.status.node_states import available_members
+from kvorum.api.admin.status.region_status import regions_of
 from kvorum.cli import main
 from kvorum.cli.cluster import members
 from kvorum.cli.cluster.remove_region import lag_text

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.api.admin.region_status import STARTUP_GRACE_US
+from kvorum.api.admin.status.region_status import STARTUP_GRACE_US
 from kvorum.cli.cluster.members import remove, topology
 from kvorum.cli.cluster.remove_region import declare_lost_and_report
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid

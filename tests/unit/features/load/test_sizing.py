@@ -5,7 +5,7 @@ from math import ceil
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.capacity import capacities_of
+from kvorum.api.admin.status.capacity import capacities_of
 from kvorum.errors import NoNodeReachable
 from kvorum.features.load.sizing import Sizing, size_region
 from kvorum.wire.messages import NodeLoad

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status import problems_of
+from kvorum.api.admin.status.node_states import problems_of
 from kvorum.base.config import NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
 from kvorum.features.rebalancing.feature import Rebalancing

@@ -1,0 +1,1 @@
+"""The request handlers with which the data page lists and edits records and items."""

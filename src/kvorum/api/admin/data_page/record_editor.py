@@ -1,0 +1,162 @@
+"""Request handlers for the editors of the data page: open a record, and save an edit.
+
+An edit changes only what the operator has changed. The page therefore gets exact expiry times to
+send back, and exchanges sets, maps and counters as text, which JavaScript cannot round.
+"""
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from kvorum.api.admin.data_page import element_text, item_editor
+from kvorum.api.admin.json_views import context_from_text, context_text, stored_document
+from kvorum.api.admin.schemas import (
+    Encoding,
+    Key,
+    PutWish,
+    Request,
+    TableName,
+    check_shown_size,
+    decoded,
+    json_response,
+    requested_key,
+)
+from kvorum.api.http.exchange import HttpResponse
+from kvorum.api.http.openapi_schemas import Bytes, bytes_document
+from kvorum.client.arguments import PutOptions, content_type_bytes, table_name
+from kvorum.client.ops.requests import make_change, make_put
+from kvorum.client.results import live_versions, oldest_first
+from kvorum.errors import BadContext, BadRequest
+from kvorum.model.quorum import Resolution
+from kvorum.model.table_options import LONGEST_TTL_US
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
+
+if TYPE_CHECKING:
+    from kvorum.api.admin.handlers import Api
+
+
+class EditableValue(msgspec.Struct, forbid_unknown_fields=True):
+    """A complete value, with the metadata that an edit must keep."""
+
+    value: Bytes
+    content_type: str
+    expiry_us: int  # Unix time in microseconds, or 0 if the value never expires.
+
+
+class Editable(msgspec.Struct, forbid_unknown_fields=True):
+    """A record as an editor needs it."""
+
+    context: str = ""
+    values: list[EditableValue] = []  # The oldest value comes first.
+    # A set, map, counter or DynamoDB item as JSON text. ``values`` is empty in that case.
+    text: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of ``POST /api/elements``: a map, set or counter before and after an edit.
+
+    Each is a JSON value, or a string with JSON text. Only the differences are written, so the
+    lifetime and concurrent changes by other clients are preserved.
+    """
+
+    table: TableName
+    key: Key
+    before: dict[str, Any] | list[Any] | int | str
+    after: dict[str, Any] | list[Any] | int | str
+    sort_key: str = ""
+    encoding: Encoding = "text"
+
+
+async def open_record(api: "Api", request: Request) -> HttpResponse:
+    """Return the complete contents of a record."""
+    table, key, sort_key, _ = requested_key(request)
+    client = await api.cluster.client(request.credentials)
+    if api.means_dynamodb_table(table):
+        text = await item_editor.item_text(client, table, key, sort_key)
+        return json_response(Editable(text=text))
+    found = await client.table(table).get(key, sort_key=sort_key)
+    resolution = api.resolution_of(table)
+    if resolution >= Resolution.SET:
+        check_shown_size(sum(map(len, found.data)))
+        return json_response(Editable(text=element_text.text_of(found, resolution)))
+    check_shown_size(max(map(len, found.data), default=0))
+    values = [
+        EditableValue(bytes_document(version.value), version.content_type, version.expiry)
+        for version in oldest_first(found)
+        if version.value is not None
+    ]
+    return json_response(Editable(context_text(found.context), values))
+
+
+async def put_value(api: "Api", request: Request) -> HttpResponse:
+    """Write a value that replaces the versions in the request's context."""
+    body: PutWish = request.body
+    client = await api.cluster.client(request.credentials)
+    key = decoded(body.key, body.key_encoding, "key")
+    value = decoded(body.value, body.value_encoding, "value")
+    sort_key = decoded(body.sort_key, body.key_encoding, "sort_key")
+    context = _context_of(body)
+    if body.expiry_us is msgspec.UNSET:
+        stored = await client.table(body.table).put(
+            key,
+            value,
+            context=context,
+            sort_key=sort_key,
+            content_type=body.content_type,
+            ttl_seconds=body.ttl_seconds,
+        )
+    else:
+        _check_expiry(body.expiry_us, body.ttl_seconds, api.cluster_time_us)
+        content_type = content_type_bytes(body.content_type)
+        options = PutOptions(ttl=ABSOLUTE_EXPIRY + body.expiry_us, content_type=content_type)
+        put = make_put(table_name(body.table), key, value, context, sort_key, options)
+        stored = await client.runtime.run(put)
+    return json_response(stored_document(body.key, stored, client.topology))
+
+
+async def change_elements(api: "Api", request: Request) -> HttpResponse:
+    """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
+    body: ChangeWish = request.body
+    client = await api.cluster.client(request.credentials)
+    key = decoded(body.key, body.encoding, "key")
+    sort_key = decoded(body.sort_key, body.encoding, "sort_key")
+    found = await client.table(body.table).get(key, sort_key=sort_key)
+    resolution = api.resolution_of(body.table)
+    if resolution < Resolution.SET:
+        raise BadRequest(
+            f"table {body.table!r} has plain values, not sets, maps or counters; write a value "
+            "with POST /api/key"
+        )
+    change = element_text.change_of(found, resolution, _text(body.before), _text(body.after))
+    if not change:
+        raise BadRequest("nothing was changed, because the elements are the same as before")
+    # Without a time to live, a change would extend the lifetime to the table's default.
+    ends = [version.expiry for version in live_versions(found)]
+    ttl = ABSOLUTE_EXPIRY + max(ends) if ends and all(ends) else 0
+    options = PutOptions(ttl=ttl, content_type=resolution.name.lower().encode())
+    stored = await client.runtime.run(make_change(body.table, key, sort_key, change, options))
+    return json_response(stored_document(body.key, stored, client.topology))
+
+
+def _text(contents: object) -> bytes:
+    return contents.encode() if isinstance(contents, str) else msgspec.json.encode(contents)
+
+
+def _check_expiry(expiry_us: int, ttl_seconds: int | None, now_us: int) -> None:
+    if ttl_seconds is not None:
+        raise BadRequest("`expiry_us` and `ttl_seconds` cannot be combined; send only one of them")
+    if not 0 <= expiry_us <= now_us + LONGEST_TTL_US:
+        raise BadRequest("`expiry_us` must be 0, or a Unix time in microseconds within 100 years")
+    if 0 < expiry_us <= now_us:
+        raise BadRequest("the value has expired in the meantime; give it a new time to live")
+
+
+def _context_of(body: PutWish) -> bytes | None:
+    if body.context is msgspec.UNSET:
+        return None
+    if not body.context:
+        raise BadContext(
+            "the context is empty; send the context that a read of this key returned, or "
+            "omit it to write without a context"
+        )
+    return context_from_text(body.context)

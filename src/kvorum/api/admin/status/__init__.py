@@ -1,0 +1,1 @@
+"""Combines the statuses of nodes into reports, for ``kvorum status`` and the admin page."""
