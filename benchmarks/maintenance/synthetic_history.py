@@ -19,7 +19,7 @@ from kvorum.backup.continuous.log_file import Batch, Row, Verdict, log_name, unp
 from kvorum.backup.continuous.merged_file import merged_name, pack_merged_file
 from kvorum.backup.continuous.periods import microseconds_of, time_of
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.manifest import pack_manifest, read_manifest
+from kvorum.backup.formats.manifest import pack_manifest, read_manifest
 from kvorum.backup.repository import Backup
 from kvorum.model.cluster.topology import Topology
 

@@ -94,7 +94,7 @@ DELETION: Final = {
         ],
     ),
     "pruning backups": Area(
-        ["backup/retention.py", "backup/thinning.py"],
+        ["backup/pruning/retention.py", "backup/pruning/thinning.py"],
         [
             "unit/backup/test_retention*.py",
             "unit/backup/test_long_history.py",

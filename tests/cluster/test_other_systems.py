@@ -118,9 +118,9 @@ PRUNING = """
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
 from kvorum.backup.repository import BackupRepository
-from kvorum.backup.retention import remove_older
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.testing import Cluster
 
 with Cluster() as cluster:

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import kvorum
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.formats.manifest import read_manifest
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import BackupRepository, backups_in
-from kvorum.backup.retention import remove_older
 from tests.compatibility.features import IN_THE_PAST, PastNodes
 from tests.support.waiting import wait_until
 

@@ -10,16 +10,16 @@ from kvorum import BadRequest
 from kvorum.backup.continuous import log_merger
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import check_log
-from kvorum.backup.create import make_backup
-from kvorum.backup.files import MARKER
-from kvorum.backup.index_file import read_delta
-from kvorum.backup.leaf_aliases import LeafAliases
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.creation.leaf_aliases import LeafAliases
+from kvorum.backup.formats.index_file import read_delta
+from kvorum.backup.formats.manifest import read_manifest
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
-from kvorum.backup.restore import Restore
-from kvorum.backup.retention import remove_older
-from kvorum.backup.selection import select
-from kvorum.backup.state import BackupState
+from kvorum.backup.restoring.restore import Restore
+from kvorum.backup.restoring.selection import select
+from kvorum.backup.restoring.state import BackupState
+from kvorum.backup.stores.files import MARKER
 from kvorum.cli.data.backup_location import open_location
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract

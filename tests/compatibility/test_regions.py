@@ -8,7 +8,7 @@ import pytest
 
 import kvorum
 from kvorum.backup.repository import Backup, backups_in
-from kvorum.backup.restore import Restore
+from kvorum.backup.restoring.restore import Restore
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract
 from tests.compatibility.regions import BACKUP_DAYS, END_MINUTES, PastRegions

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from kvorum.backup.continuous.log_end import recorded_log_end
 from kvorum.backup.continuous.log_file import Disk
-from kvorum.backup.disk_history import LossBeforeBackup, read_disk_history
+from kvorum.backup.creation.disk_history import LossBeforeBackup, read_disk_history
 from kvorum.wire.messages import DiskMark
 
 SAMPLE = Path(__file__).parent / "backup_files" / "v1"

@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given
 
-from kvorum.backup import record_writer
+from kvorum.backup.restoring import record_writer
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import check_record, head_of
 from tests.support.records import records

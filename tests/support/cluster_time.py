@@ -16,4 +16,4 @@ def set_cluster_time(cluster: Cluster, moment: datetime) -> None:
 
 def allow_backdating(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a test date backups in the past, which would otherwise be recorded as a wrong clock."""
-    monkeypatch.setattr("kvorum.backup.create.clock_lead", lambda *arguments: timedelta())
+    monkeypatch.setattr("kvorum.backup.creation.create.clock_lead", lambda *arguments: timedelta())

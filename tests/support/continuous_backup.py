@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.service import ContinuousBackup
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.manifest import table_ids_named
-from kvorum.backup.state import BackupState
+from kvorum.backup.formats.manifest import table_ids_named
+from kvorum.backup.restoring.state import BackupState
 from kvorum.model.records.merge import visible_values
 
 START = datetime(2026, 1, 1, tzinfo=UTC)

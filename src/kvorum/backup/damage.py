@@ -8,13 +8,13 @@ data that it reuses, and copies the damaged leaves from the cluster again.
 from contextlib import closing
 from typing import Final
 
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.files import UnlessFull
-from kvorum.backup.index_file import LeafLocations, read_locations
-from kvorum.backup.leaf_index import LeafIndex
-from kvorum.backup.location import BackupPath, store_of
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.formats.data_file import BackupDamaged
+from kvorum.backup.formats.index_file import LeafLocations, read_locations
+from kvorum.backup.formats.leaf_index import LeafIndex
+from kvorum.backup.formats.manifest import read_manifest
 from kvorum.backup.repository import Backup, check_backup
+from kvorum.backup.stores.files import UnlessFull
+from kvorum.backup.stores.location import BackupPath, store_of
 
 REPAIR_REQUEST: Final = "kvorum-backup.damaged"
 

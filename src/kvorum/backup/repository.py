@@ -1,14 +1,14 @@
 """The folder or bucket that holds the backups of one cluster.
 
-    kvorum-backup.json     identifies the location and its cluster (``marker.py``)
-    kvorum-backup.aliases  optional; helps the next backup to be incremental (``leaf_aliases.py``)
-    TIME.data              the records copied by the backup that started at TIME (``data_file.py``)
+    kvorum-backup.json     identifies the location and its cluster (``formats/marker.py``)
+    kvorum-backup.aliases  optional; keeps backups incremental (``creation/leaf_aliases.py``)
+    TIME.data              the records copied by the backup that started at TIME
     TIME.index             the location of each leaf's snapshot in this backup
     TIME.json              the manifest; it is written last, so a backup without it is unfinished
 
 Backups are incremental: a backup copies only the leaves that the previous one lacks, and lists the
-earlier files that it needs. The data of a finished backup never changes. ``retention.py`` describes
-what happens to the data when backups expire. Files with other names are ignored.
+earlier files that it needs. The data of a finished backup never changes. ``pruning/retention.py``
+describes what happens to the data when backups expire. Files with other names are ignored.
 """
 
 import os
@@ -22,25 +22,25 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_128_hexdigest
 
-from kvorum.backup.data_file import BackupDamaged, BackupRow, DataFile, LeafSnapshot
-from kvorum.backup.files import MARKER
-from kvorum.backup.index_file import pack_index, read_locations
-from kvorum.backup.leaf_index import LeafIndex
-from kvorum.backup.location import (
+from kvorum.backup.formats.data_file import BackupDamaged, BackupRow, DataFile, LeafSnapshot
+from kvorum.backup.formats.index_file import pack_index, read_locations
+from kvorum.backup.formats.leaf_index import LeafIndex
+from kvorum.backup.formats.manifest import (
+    Manifest,
+    pack_manifest,
+    read_manifest,
+)
+from kvorum.backup.formats.marker import check_key, mark_folder, mark_store
+from kvorum.backup.pruning.orphaned_data_files import OrphanedDataFiles
+from kvorum.backup.stores.files import MARKER
+from kvorum.backup.stores.location import (
     BackupPath,
     StorePath,
     own_files,
     store_of,
 )
-from kvorum.backup.locks import FolderLocks
-from kvorum.backup.manifest import (
-    Manifest,
-    pack_manifest,
-    read_manifest,
-)
-from kvorum.backup.marker import check_key, mark_folder, mark_store
-from kvorum.backup.orphaned_data_files import OrphanedDataFiles
-from kvorum.backup.pieces import data_size
+from kvorum.backup.stores.locks import FolderLocks
+from kvorum.backup.stores.pieces import data_size
 from kvorum.backup.stores.store import Lock
 from kvorum.errors import SettingsInvalid
 from kvorum.model.records.record import RecordInvalid, check_record

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import TypeVar
 
-from kvorum.backup.files import MARKER, UnlessFull, describe_error
-from kvorum.backup.location import BackupPath, own_files, store_of
-from kvorum.backup.marker import check_key
+from kvorum.backup.formats.marker import check_key
+from kvorum.backup.stores.files import MARKER, UnlessFull, describe_error
+from kvorum.backup.stores.location import BackupPath, own_files, store_of
 from kvorum.backup.stores.store import CredentialsExpired, Lock
 from kvorum.errors import CommandFailed
 

@@ -8,14 +8,16 @@ from shutil import copytree
 
 import pytest
 
-from kvorum.backup import data_file, pieces, retention
-from kvorum.backup.create import make_backup
-from kvorum.backup.data_file import DataFile
-from kvorum.backup.files import LEASES
-from kvorum.backup.location import own_files, store_of
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.formats import data_file
+from kvorum.backup.formats.data_file import DataFile
+from kvorum.backup.formats.manifest import read_manifest
+from kvorum.backup.pruning import retention
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
+from kvorum.backup.stores import pieces
+from kvorum.backup.stores.files import LEASES
 from kvorum.backup.stores.folder import FolderStore
+from kvorum.backup.stores.location import own_files, store_of
 from kvorum.cli.data.backup_location import open_location
 from tests.support.cluster_time import allow_backdating
 

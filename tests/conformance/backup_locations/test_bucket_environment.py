@@ -11,12 +11,12 @@ import pytest
 from werkzeug.serving import make_ssl_devcert
 
 from kvorum.backup.continuous.service import ContinuousBackup
-from kvorum.backup.create import make_backup
-from kvorum.backup.location import own_files
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.pruning.retention import prune
 from kvorum.backup.repository import backups_in
-from kvorum.backup.retention import prune
 from kvorum.backup.service_claim import RestartRequired
 from kvorum.backup.stores import leases
+from kvorum.backup.stores.location import own_files
 from kvorum.cli.data.backup_location import open_location
 from kvorum.errors import SettingsInvalid
 from tests.support.cluster_time import allow_backdating

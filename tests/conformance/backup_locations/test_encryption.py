@@ -5,7 +5,6 @@ from random import Random
 
 import pytest
 
-from kvorum.backup.files import ENCRYPTED_MARKER, MARKER
 from kvorum.backup.repository import BackupRepository
 from kvorum.backup.stores.encryption import (
     CHUNK_BYTES,
@@ -14,6 +13,7 @@ from kvorum.backup.stores.encryption import (
     STORED_CHUNK_BYTES,
     EncryptedStore,
 )
+from kvorum.backup.stores.files import ENCRYPTED_MARKER, MARKER
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.backup.stores.key import read_key
 from kvorum.backup.stores.store import BackupDamaged

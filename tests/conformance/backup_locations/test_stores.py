@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from kvorum.backup.location import store_of
 from kvorum.backup.stores.encryption import CHUNK_BYTES
+from kvorum.backup.stores.location import store_of
 from kvorum.errors import InUse, SettingsInvalid
 
 pytestmark = pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from itertools import count, permutations
 
 import pytest
 
-from kvorum.backup.catalog import Catalog
-from kvorum.backup.survey import Surveyor
+from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.creation.survey import Surveyor
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan

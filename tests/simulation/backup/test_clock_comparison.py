@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.continuous.periods import MICROSECOND, time_of
+from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
 from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.protocol.health import older_writes

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.backup.vouching import Vouching
+from kvorum.backup.creation.machine_counting import Vouching
 from kvorum.model.binary import count_bits
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.simulator.simulation import checker_of

@@ -1,10 +1,10 @@
 """Deliberate mistakes in backups and restores, which the simulator's checkers must catch."""
 
-from kvorum.backup import survey
-from kvorum.backup.catalog import Catalog
-from kvorum.backup.partition_copier import PartitionCopier, _Hints
-from kvorum.backup.partition_copy import PartitionCopy
-from kvorum.backup.record_writer import RecordWriter
+from kvorum.backup.creation import survey
+from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.creation.partition_copier import PartitionCopier, _Hints
+from kvorum.backup.creation.partition_copy import PartitionCopy
+from kvorum.backup.restoring.record_writer import RecordWriter
 from kvorum.features.backup.reader import BackupReader
 
 

@@ -2,11 +2,11 @@
 
 from msgspec.structs import replace
 
-from kvorum.backup import newest_state
 from kvorum.backup.continuous import batch_builder, disk_watch, log_saver, rules
 from kvorum.backup.continuous.periods import microseconds_of
 from kvorum.backup.continuous.service import ContinuousBackup
-from kvorum.backup.state import BackupState
+from kvorum.backup.restoring import newest_state
+from kvorum.backup.restoring.state import BackupState
 from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.model.records.record import highest_clock
 from kvorum.storage.store import Store

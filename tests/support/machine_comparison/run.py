@@ -10,9 +10,9 @@ from kvorum.backup.continuous.base_schedule import LONGEST_PAUSE_IN_GAP_US
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
 from kvorum.backup.repository import Backup
-from kvorum.backup.state import BackupState
+from kvorum.backup.restoring.state import BackupState
 from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import Durability

@@ -10,14 +10,14 @@ from typing import Any, cast
 import pytest
 
 import kvorum
-from kvorum.backup import create, partition_copier, survey
-from kvorum.backup.catalog import Catalog
 from kvorum.backup.continuous.periods import GapCause
-from kvorum.backup.data_file import FRAME_BYTES, BackupDamaged, DataFile
-from kvorum.backup.files import MARKER
-from kvorum.backup.manifest import Manifest
+from kvorum.backup.creation import create, partition_copier, survey
+from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.creation.snapshot_cut import SnapshotCut
+from kvorum.backup.formats.data_file import FRAME_BYTES, BackupDamaged, DataFile
+from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.repository import Backup, BackupRepository, check_backup, find_backup
-from kvorum.backup.snapshot_cut import SnapshotCut
+from kvorum.backup.stores.files import MARKER
 from kvorum.base.retry import Retry
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid

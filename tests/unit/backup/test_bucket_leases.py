@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.backup.files import LEASES
 from kvorum.backup.stores import leases
 from kvorum.backup.stores.bucket_client import BucketObject
+from kvorum.backup.stores.files import LEASES
 from kvorum.backup.stores.leases import EXPIRY_SECONDS, BucketLocks
 from kvorum.errors import InUse
 

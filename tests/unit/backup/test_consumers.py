@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from kvorum import TEXT, BadRequest
-from kvorum.backup import leaf_aliases, leaf_reader, partition_copier
-from kvorum.backup.create import make_backup
-from kvorum.backup.files import ALIASES
-from kvorum.backup.index_file import read_checked
+from kvorum.backup.creation import leaf_aliases, leaf_reader, partition_copier
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.formats.index_file import read_checked
 from kvorum.backup.repository import Backup, check_backup, find_backup
-from kvorum.backup.restore import Restore
+from kvorum.backup.restoring.restore import Restore
+from kvorum.backup.stores.files import ALIASES
 from kvorum.base.thresholds import BACKUP_PAGE_ROWS
 from kvorum.protocol.replicas import scanner
 from kvorum.testing import Cluster

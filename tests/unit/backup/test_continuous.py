@@ -8,7 +8,6 @@ from shutil import copytree
 
 import pytest
 
-from kvorum.backup.changes import Scope, changes_between
 from kvorum.backup.continuous import log_builder, service
 from kvorum.backup.continuous.log_file import log_name
 from kvorum.backup.continuous.log_reader import LogFiles
@@ -16,13 +15,14 @@ from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, Timeline
 from kvorum.backup.continuous.verification import check_log
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, find_backup
-from kvorum.backup.restore import Restore
-from kvorum.backup.retention import remove_older
+from kvorum.backup.restoring.restore import Restore
+from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.scratch import Scratch, ScratchFailed
-from kvorum.backup.state import BackupState
 from kvorum.backup.stores.folder import FolderStore
+from kvorum.backup.undo.changes import Scope, changes_between
 from kvorum.errors import InUse
 from kvorum.features.backup.log_server import LogServer
 from kvorum.simulator.faults.membership_changes import add_member, declare_lost
@@ -507,7 +507,7 @@ def test_one_time_backup_has_the_writes_made_after_their_partitions_were_copied(
     def fail(*_):
         raise ScratchFailed
 
-    monkeypatch.setattr("kvorum.backup.partition_copier.PARTITIONS_PER_GROUP", 4)
+    monkeypatch.setattr("kvorum.backup.creation.partition_copier.PARTITIONS_PER_GROUP", 4)
     if obstacle == "one node down":
         cluster.kill("c")
     elif obstacle:

@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.backup.changes import Scope, changes_between
 from kvorum.backup.continuous import base_schedule, jobs, log_merger, service
 from kvorum.backup.continuous.log_file import log_name
 from kvorum.backup.continuous.log_merger import merge_log
@@ -20,12 +19,13 @@ from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, Timeline
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.continuous.verification import check_log_of, unusable_bases
-from kvorum.backup.create import make_backup
-from kvorum.backup.data_file import DataFile
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.formats.data_file import DataFile
+from kvorum.backup.pruning.retention import prune
 from kvorum.backup.repository import backups_in
-from kvorum.backup.retention import prune
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.backup.stores.parallel import READ_AHEAD_BYTES, run_ahead
+from kvorum.backup.undo.changes import Scope, changes_between
 from kvorum.model.dynamodb_locks import COMMITTED, Lock, commit_record_key, locked
 from kvorum.model.key_hashing import engine_key
 from kvorum.testing import Cluster

@@ -9,9 +9,9 @@ import pytest
 from kvorum.backup.continuous.log_file import Batch
 from kvorum.backup.continuous.overlay import merge_logged
 from kvorum.backup.continuous.replay import LockedItem, replay
-from kvorum.backup.data_file import BackupRow, empty_snapshot
-from kvorum.backup.leaf_index import LeafIndex
-from kvorum.backup.state import BackupState
+from kvorum.backup.formats.data_file import BackupRow, empty_snapshot
+from kvorum.backup.formats.leaf_index import LeafIndex
+from kvorum.backup.restoring.state import BackupState
 from kvorum.model.dynamodb_locks import (
     ABORTED,
     COMMITTED,

@@ -11,10 +11,10 @@ from pkgutil import resolve_name
 import pytest
 
 from kvorum import InternalError, OutcomeUnknown
-from kvorum.backup.create import make_backup
-from kvorum.backup.record_writer import _run_request
+from kvorum.backup.creation.create import make_backup
 from kvorum.backup.repository import Backup, backups_in
-from kvorum.backup.restore import Restore
+from kvorum.backup.restoring.record_writer import _run_request
+from kvorum.backup.restoring.restore import Restore
 from kvorum.base.thresholds import RESTORE_RUN_RECORDS, lowered
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.features.registry import FEATURES

@@ -7,7 +7,7 @@ from kvorum.backup.continuous.coverage import can_improve
 from kvorum.backup.continuous.follower import Poll
 from kvorum.backup.continuous.log_file import Base, BaseId
 from kvorum.backup.continuous.log_reader import StoredLog
-from kvorum.backup.manifest import BackupTable
+from kvorum.backup.formats.manifest import BackupTable
 from kvorum.base.backoff import Backoff
 from kvorum.base.durations import DAY_US
 

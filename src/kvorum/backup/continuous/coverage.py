@@ -39,7 +39,7 @@ from kvorum.backup.continuous.follower import Poll
 from kvorum.backup.continuous.log_file import Base, BaseId, Verdict
 from kvorum.backup.continuous.machine_history import MachineHistory
 from kvorum.backup.continuous.periods import GapCause
-from kvorum.backup.survey import assignments_of
+from kvorum.backup.creation.survey import assignments_of
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, next_member_id
 from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import entries_of, holders, primary_region_of, region_name

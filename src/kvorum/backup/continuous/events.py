@@ -5,8 +5,8 @@ from datetime import timedelta
 from kvorum.backup.continuous.log_file import Verdict
 from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.periods import GapCause
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import Manifest
+from kvorum.backup.formats.manifest import Manifest
+from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import KvorumError
 
 

@@ -17,8 +17,8 @@ from kvorum.backup.continuous.logged_catalog import LoggedCatalog
 from kvorum.backup.continuous.newcomers import Newcomers
 from kvorum.backup.continuous.node_requests import cause_of, reconnect_now, request_to
 from kvorum.backup.continuous.periods import GapCause, microseconds_of
+from kvorum.backup.creation.machine_counting import Vouching
 from kvorum.backup.repository import Clock
-from kvorum.backup.vouching import Vouching
 from kvorum.client.ops.control_requests import ControlRequest, make_topology_request
 from kvorum.client.sync_client import Client
 from kvorum.model.cluster.machines import FailureDomains
@@ -62,7 +62,7 @@ class Poll(NamedTuple):
     started_after: tuple[tuple[int, int], ...] = ()  # See ``Base``.
     # The responses of all members, including those whose logs could not be fetched.
     responses: tuple[tuple[int, LogAnswer], ...] = ()
-    vouched: frozenset[int] = frozenset()  # See ``backup/vouching.py``.
+    vouched: frozenset[int] = frozenset()  # See ``creation/machine_counting.py``.
 
 
 # All batches of a poll, then the poll itself, then the batches of the next poll, and so on.

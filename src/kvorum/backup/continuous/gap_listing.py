@@ -9,7 +9,7 @@ from kvorum.backup.continuous.log_file import Span
 from kvorum.backup.continuous.periods import Gap, GapCause, Period, round_down, round_up
 from kvorum.backup.continuous.spans import parts_of
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.data_file import BackupDamaged
+from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.model.dynamodb_names import public_names
 
 # A gap of this length is not merged with a neighbor that affects other tables.

@@ -19,9 +19,9 @@ from kvorum.backup.continuous.periods import microseconds_of, time_of
 from kvorum.backup.continuous.replay import LockedItem, replay
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.transactions import lock_in
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import BackupTable, is_named
+from kvorum.backup.formats.manifest import BackupTable, is_named
 from kvorum.backup.repository import Backup
+from kvorum.backup.stores.location import BackupPath
 from kvorum.model.dynamodb_names import is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, table_id_of
 from kvorum.model.merkle import leaf_of

@@ -7,7 +7,6 @@ from datetime import timedelta
 from threading import Thread
 from typing import Final, NamedTuple, TypeVar
 
-from kvorum.backup.clocks import CLOCK_TOLERANCE, JumpDetector, clock_lead
 from kvorum.backup.continuous.base_schedule import has_outgrown
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.log_file import BaseId
@@ -16,14 +15,15 @@ from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.losses import open_losses
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
-from kvorum.backup.create import NewBackup, copy_cluster, notify_nodes
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.files import describe_error
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.creation.create import NewBackup, copy_cluster, notify_nodes
+from kvorum.backup.formats.data_file import BackupDamaged
+from kvorum.backup.formats.manifest import read_manifest
+from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, JumpDetector, clock_lead
+from kvorum.backup.pruning.retention import prune
 from kvorum.backup.repository import Clock
-from kvorum.backup.retention import prune
 from kvorum.backup.service_claim import ServiceClaim
+from kvorum.backup.stores.files import describe_error
+from kvorum.backup.stores.location import BackupPath
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError
 

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from kvorum.backup.index_file import compress_with_checksum, read_checked
-from kvorum.backup.location import BackupPath
+from kvorum.backup.formats.index_file import compress_with_checksum, read_checked
+from kvorum.backup.stores.location import BackupPath
 from kvorum.backup.stores.store import Store
 
 FILE: Final = "kvorum-backup.log-end"

@@ -35,10 +35,10 @@ from typing import Final, NamedTuple
 import msgspec
 from xxhash import xxh3_128_digest
 
-from kvorum.backup.compression import zstd
 from kvorum.backup.continuous.machine_history import MachineHistory
 from kvorum.backup.continuous.periods import GapCause
-from kvorum.backup.manifest import BackupTable, SavedUsers
+from kvorum.backup.formats.compression import zstd
+from kvorum.backup.formats.manifest import BackupTable, SavedUsers
 from kvorum.errors import SettingsInvalid
 from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.backup_log import LogPosition

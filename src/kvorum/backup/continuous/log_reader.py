@@ -26,7 +26,7 @@ from kvorum.backup.continuous.merged_file import (
     merged_name,
     unpack_run,
 )
-from kvorum.backup.location import BackupPath, store_of
+from kvorum.backup.stores.location import BackupPath, store_of
 from kvorum.backup.stores.parallel import delete_all, run_ahead
 from kvorum.backup.stores.store import BackupDamaged
 from kvorum.errors import SettingsInvalid

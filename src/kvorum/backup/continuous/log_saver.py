@@ -16,8 +16,8 @@ from kvorum.backup.continuous.node_requests import report_restorable
 from kvorum.backup.continuous.periods import Period
 from kvorum.backup.continuous.spans import latest_second, restorable_seconds
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.files import describe_error, is_full
 from kvorum.backup.service_claim import RestartRequired, ServiceClaim
+from kvorum.backup.stores.files import describe_error, is_full
 from kvorum.base.backoff import LONGEST_PAUSE_US, Backoff
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, InUse

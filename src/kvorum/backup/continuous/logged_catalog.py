@@ -4,10 +4,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from kvorum.backup.catalog import Catalog
 from kvorum.backup.consumers import names_by_table
 from kvorum.backup.continuous.log_file import SavedCatalog
-from kvorum.backup.manifest import SavedUsers
+from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.formats.manifest import SavedUsers
 from kvorum.model.dynamodb_names import parse_storage_name
 from kvorum.model.keyspace import SPACE_TABLES
 from kvorum.model.quorum import Resolution

@@ -18,7 +18,6 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_128_digest
 
-from kvorum.backup.compression import zstd
 from kvorum.backup.continuous.log_file import (
     FOLDER,
     Header,
@@ -29,6 +28,7 @@ from kvorum.backup.continuous.log_file import (
     first_part_end,
     with_prefix,
 )
+from kvorum.backup.formats.compression import zstd
 from kvorum.model.merkle import LEAVES, leaf_of
 
 MAGIC: Final = b"KVLM"

@@ -6,8 +6,8 @@ from itertools import chain
 from typing import Final
 
 from kvorum.backup.continuous.log_file import Row
-from kvorum.backup.data_file import BackupRow, LeafSnapshot
-from kvorum.backup.leaf_index import LeafIndex
+from kvorum.backup.formats.data_file import BackupRow, LeafSnapshot
+from kvorum.backup.formats.leaf_index import LeafIndex
 from kvorum.backup.scratch import Scratch
 from kvorum.model.merkle import LEAVES, leaf_of, leaf_start
 from kvorum.model.records.merge import merge

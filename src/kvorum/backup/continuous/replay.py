@@ -8,7 +8,7 @@ from kvorum.backup.continuous import rules
 from kvorum.backup.continuous.log_file import Batch, Row
 from kvorum.backup.continuous.overlay import Overlay
 from kvorum.backup.continuous.transactions import TransactionTables, TransactionWindow
-from kvorum.backup.manifest import BackupTable
+from kvorum.backup.formats.manifest import BackupTable
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 
 

@@ -32,10 +32,10 @@ from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.continuous.point_judge import PointJudge
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
-from kvorum.backup.create import NewBackup
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.location import BackupPath
+from kvorum.backup.creation.create import NewBackup
+from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.repository import BackupRepository, Clock, now_in_utc
+from kvorum.backup.stores.location import BackupPath
 from kvorum.base.durations import BACKUP_POLL_TIMEOUT
 from kvorum.client.sync_client import Client
 from kvorum.errors import SettingsInvalid

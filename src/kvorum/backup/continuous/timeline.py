@@ -27,9 +27,14 @@ from kvorum.backup.continuous.periods import (
     time_of,
 )
 from kvorum.backup.continuous.spans import latest_second, periods_and_gaps, restorable_seconds
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.location import BackupPath, own_files
-from kvorum.backup.manifest import Manifest, read_manifest, readable_manifests, table_ids_named
+from kvorum.backup.formats.data_file import BackupDamaged
+from kvorum.backup.formats.manifest import (
+    Manifest,
+    read_manifest,
+    readable_manifests,
+    table_ids_named,
+)
+from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.errors import SettingsInvalid
 
 # The newest base is looked for among this many backups. Without it, the whole log is listed.

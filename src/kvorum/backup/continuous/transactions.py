@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 
 from kvorum.backup.continuous.log_file import Row
 from kvorum.backup.continuous.overlay import Overlay
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.manifest import BackupTable
+from kvorum.backup.formats.data_file import BackupDamaged
+from kvorum.backup.formats.manifest import BackupTable
 from kvorum.backup.scratch import Scratch
 from kvorum.model.dynamodb_locks import (
     COMMIT_RECORD_PREFIX,

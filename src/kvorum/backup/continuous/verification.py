@@ -9,10 +9,10 @@ from kvorum.backup.continuous.log_end import recorded_log_end
 from kvorum.backup.continuous.log_file import BaseId, decode_body
 from kvorum.backup.continuous.log_reader import LogDamaged, LogFiles
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
-from kvorum.backup.data_file import BackupDamaged, LeafSnapshot
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import readable_manifests
+from kvorum.backup.formats.data_file import BackupDamaged, LeafSnapshot
+from kvorum.backup.formats.manifest import readable_manifests
 from kvorum.backup.repository import Backup, backups_in, check_backup, now_in_utc
+from kvorum.backup.stores.location import BackupPath
 
 FIRST_FILE_DUE: Final = timedelta(minutes=1)  # A small base can be saved before its first log file.
 

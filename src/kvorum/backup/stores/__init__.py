@@ -1,1 +1,1 @@
-"""The places where backups are kept: folders and buckets, with or without encryption."""
+"""The places where backups are kept, folders and buckets, with their locks and encryption."""

@@ -3,9 +3,9 @@
 from secrets import token_hex
 from typing import Final
 
-from kvorum.backup.files import LEASES, check_contents
 from kvorum.backup.stores.bucket_client import BucketClient
 from kvorum.backup.stores.bucket_errors import BucketRefused
+from kvorum.backup.stores.files import LEASES, check_contents
 from kvorum.backup.stores.leases import BucketLocks
 from kvorum.backup.stores.providers import BucketUrl
 from kvorum.backup.stores.store import Store, StoredFile

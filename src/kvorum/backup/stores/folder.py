@@ -7,14 +7,14 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from kvorum.backup.files import (
+from kvorum.backup.stores.files import (
     UNSUPPORTED,
     check_contents,
     make_subfolder,
     open_private,
     sync_folder,
 )
-from kvorum.backup.locks import FolderLocks
+from kvorum.backup.stores.locks import FolderLocks
 from kvorum.backup.stores.store import Store, StoredFile
 from kvorum.base.operating_system import sync_file
 from kvorum.base.overrides import override

@@ -6,7 +6,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import TYPE_CHECKING, Final
 
-from kvorum.backup.files import open_private, sync_folder
+from kvorum.backup.stores.files import open_private, sync_folder
 from kvorum.base.operating_system import sync_file
 from kvorum.errors import SettingsInvalid
 

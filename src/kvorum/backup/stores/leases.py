@@ -18,8 +18,8 @@ from secrets import token_hex
 from time import monotonic, sleep, time
 from typing import Final
 
-from kvorum.backup.files import LEASES, UnlessFull
 from kvorum.backup.stores.bucket_client import BucketClient
+from kvorum.backup.stores.files import LEASES, UnlessFull
 from kvorum.backup.stores.store import Lock, Locks
 from kvorum.base.overrides import override
 from kvorum.errors import InUse

@@ -10,8 +10,8 @@ from typing import Final
 from kvorum.backup.continuous.log_file import Batch
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
-from kvorum.backup.location import BackupPath
 from kvorum.backup.scratch import Scratch
+from kvorum.backup.stores.location import BackupPath
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.merge import has_seen_write

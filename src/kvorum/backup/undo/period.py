@@ -12,7 +12,7 @@ from typing import Final
 
 from kvorum.backup.continuous.periods import GapCause, local_text
 from kvorum.backup.continuous.timeline import NotRestorable, RestorePoint, Timeline
-from kvorum.backup.location import BackupPath
+from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import SettingsInvalid
 
 # Good writes between the end of the period and its restore point are reverted too, so a point that

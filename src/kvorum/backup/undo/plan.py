@@ -8,8 +8,8 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from kvorum.backup.changes import Change
-from kvorum.backup.expired_values import without_expiry
+from kvorum.backup.restoring.expired_values import without_expiry
+from kvorum.backup.undo.changes import Change
 from kvorum.backup.undo.later_writes import LaterWrites
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET

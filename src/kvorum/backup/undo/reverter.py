@@ -6,7 +6,7 @@ from enum import Enum
 from time import time_ns
 from typing import Any, Final, NamedTuple
 
-from kvorum.backup.purpose import announce
+from kvorum.backup.restoring.purpose import announce
 from kvorum.backup.undo.contents import Contents
 from kvorum.base.retry import Retry
 from kvorum.client.ops.requests import Request

@@ -8,21 +8,21 @@ from time import sleep
 from typing import Annotated
 
 import kvorum
-from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
-from kvorum.backup.create import make_backup, notify_nodes
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.disk_history import open_backup_losses
-from kvorum.backup.files import describe_error, is_full
-from kvorum.backup.location import (
-    BackupPath,
-    own_files,
-)
-from kvorum.backup.manifest import Manifest
+from kvorum.backup.creation.create import make_backup, notify_nodes
+from kvorum.backup.creation.disk_history import open_backup_losses
+from kvorum.backup.creation.scheduler import BackupScheduler
+from kvorum.backup.formats.data_file import BackupDamaged
+from kvorum.backup.formats.manifest import Manifest
+from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
+from kvorum.backup.pruning.retention import prune
 from kvorum.backup.repository import (
     now_in_utc,
 )
-from kvorum.backup.retention import prune
-from kvorum.backup.scheduler import BackupScheduler
+from kvorum.backup.stores.files import describe_error, is_full
+from kvorum.backup.stores.location import (
+    BackupPath,
+    own_files,
+)
 from kvorum.cli.data.backup_continuous import run_service
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_losses import show_loss

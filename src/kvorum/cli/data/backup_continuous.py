@@ -15,9 +15,9 @@ from kvorum.backup.continuous.log_saver import service_backoff
 from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause, local_text
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import Manifest
+from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.repository import now_in_utc
+from kvorum.backup.stores.location import BackupPath
 from kvorum.base.overrides import override
 from kvorum.cli.data.backup_losses import loss_document, show_loss
 from kvorum.cli.data.backup_output import (

@@ -13,7 +13,7 @@ from kvorum.api.dynamodb.schema.key_encoding import key_bytes
 from kvorum.backup.continuous.history import History, Minute, Step, Version, has_items
 from kvorum.backup.continuous.periods import local_text, round_down, round_up, time_of
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.data_file import BackupDamaged
+from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.repository import find_backup
 from kvorum.backup.undo.contents import contents_of, visible_in
 from kvorum.cli.data.backup_location import KeyFile, open_location

@@ -8,12 +8,10 @@ from kvorum.backup.continuous.losses import open_losses
 from kvorum.backup.continuous.periods import Period
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.continuous.verification import LogVerification, check_log, check_log_of
+from kvorum.backup.creation.disk_history import open_backup_losses
 from kvorum.backup.damage import request_repair
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.disk_history import open_backup_losses
-from kvorum.backup.files import describe_error
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.formats.data_file import BackupDamaged
+from kvorum.backup.formats.manifest import read_manifest
 from kvorum.backup.repository import (
     PROBLEMS_MAX,
     Backup,
@@ -22,7 +20,9 @@ from kvorum.backup.repository import (
     find_backup,
     now_in_utc,
 )
-from kvorum.backup.selection import select
+from kvorum.backup.restoring.selection import select
+from kvorum.backup.stores.files import describe_error
+from kvorum.backup.stores.location import BackupPath
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_losses import Loss, loss_document, show_loss
 from kvorum.cli.data.backup_output import (

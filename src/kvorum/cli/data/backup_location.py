@@ -5,11 +5,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, Final
 
-from kvorum.backup.files import BACKUP_NAME, MARKER, describe_error
-from kvorum.backup.location import BackupPath, StorePath, store_of
-from kvorum.backup.marker import check_key
+from kvorum.backup.formats.marker import check_key
 from kvorum.backup.stores.encryption import EncryptedStore
+from kvorum.backup.stores.files import BACKUP_NAME, MARKER, describe_error
 from kvorum.backup.stores.key import create_key, read_key
+from kvorum.backup.stores.location import BackupPath, StorePath, store_of
 from kvorum.backup.stores.providers import parse_url
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
 from kvorum.cli.framework.output import out

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from kvorum.backup.continuous.losses import DataLoss, open_losses
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.disk_history import LossBeforeBackup, open_backup_losses
+from kvorum.backup.creation.disk_history import LossBeforeBackup, open_backup_losses
 from kvorum.backup.repository import find_backup
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_output import file_errors_as

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from kvorum.api.dynamodb.leader_functions import json_of
 from kvorum.api.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
 from kvorum.backup.continuous.transactions import TransactionTables
-from kvorum.backup.purpose import announce
-from kvorum.backup.restore import Restored
-from kvorum.backup.state import BackupState
+from kvorum.backup.restoring.purpose import announce
+from kvorum.backup.restoring.restore import Restored
+from kvorum.backup.restoring.state import BackupState
 from kvorum.cli.data.dynamodb_expiry import is_past_ttl
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.framework.output import out

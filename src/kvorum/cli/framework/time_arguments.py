@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final, Self
 
 from kvorum.backup.continuous.periods import local_text as local_text
-from kvorum.backup.files import BACKUP_NAME
+from kvorum.backup.stores.files import BACKUP_NAME
 
 UNITS: Final = {"s": 1, "min": 60, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 DURATION: Final = re.compile(rf"([0-9]{{1,6}}) ?({'|'.join(UNITS)})")

@@ -8,13 +8,13 @@ from functools import partial
 from tempfile import TemporaryFile, gettempdir
 from typing import Annotated, Final, NamedTuple
 
-from kvorum.backup.changes import Change, Scope, changes_between
 from kvorum.backup.continuous.node_requests import request_save
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.files import describe_error
-from kvorum.backup.location import BackupPath
+from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.repository import now_in_utc
+from kvorum.backup.stores.files import describe_error
+from kvorum.backup.stores.location import BackupPath
+from kvorum.backup.undo.changes import Change, Scope, changes_between
 from kvorum.backup.undo.later_writes import LaterWrites, wait_for_log
 from kvorum.backup.undo.period import surrounding_points
 from kvorum.backup.undo.plan import Plan, Selection

@@ -9,7 +9,7 @@ from kvorum.api.dynamodb.leader_functions import decode_item, encode_in_order, i
 from kvorum.api.dynamodb.schema.attribute_values import checked_item
 from kvorum.api.dynamodb.schema.key_encoding import key_bytes
 from kvorum.backup.continuous.transactions import lock_in
-from kvorum.backup.expired_values import is_expiry_tombstone
+from kvorum.backup.restoring.expired_values import is_expiry_tombstone
 from kvorum.backup.undo.contents import NO_CONTENTS, Contents, Entry, visible_in
 from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo

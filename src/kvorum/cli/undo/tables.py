@@ -1,6 +1,6 @@
 """Finds the tables of an undo, and checks that each is the table that the backup has."""
 
-from kvorum.backup.manifest import Manifest
+from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.undo.native_tables import native_undo
 from kvorum.backup.undo.reverter import TableUndo
 from kvorum.cli.data.dynamodb_tables import find_table

@@ -26,7 +26,8 @@ from kvorum.wire.messages.stale_copies import AsideQuery
 
 ARGUMENT_BYTES_MAX: Final = 16_384
 # The requests that transfer whole tables. There are many, so a connection's first one is reported.
-# A restore and an undo also use ordinary puts, so they announce themselves (``backup/purpose.py``).
+# A restore and an undo also use ordinary puts, so they announce themselves
+# (``backup/restoring/purpose.py``).
 BULK_ACCESS: Final[dict[type, str]] = {
     HashesQuery: "backup",
     CopyQuery: "backup",

@@ -7,8 +7,8 @@ asked for a lower quorum or has lost a copy. No backup can know that such a writ
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvorum.backup.data_file import BackupRow
-from kvorum.backup.manifest import Manifest
+from kvorum.backup.formats.data_file import BackupRow
+from kvorum.backup.formats.manifest import Manifest
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.merge import values_by_dot
 from kvorum.model.records.record import Value, order_of

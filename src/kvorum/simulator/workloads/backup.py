@@ -11,12 +11,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from kvorum.backup.create import make_backup
-from kvorum.backup.location import BackupPath
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.creation.survey import DRAIN_TIMEOUT_SECONDS
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import Backup, BackupRepository
-from kvorum.backup.retention import remove_older
-from kvorum.backup.state import BackupState
-from kvorum.backup.survey import DRAIN_TIMEOUT_SECONDS
+from kvorum.backup.restoring.state import BackupState
+from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed
 from kvorum.model.key_hashing import table_id_of
 from kvorum.simulator.checks.backups import FinishedBackup, check_complete_backup

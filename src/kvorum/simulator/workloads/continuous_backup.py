@@ -19,11 +19,11 @@ from kvorum.backup.continuous.log_file import Batch
 from kvorum.backup.continuous.periods import microseconds_of, time_of
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, RestorePoint, Timeline
-from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import read_manifest
-from kvorum.backup.newest_state import ChoiceRequired, newest_state
+from kvorum.backup.formats.manifest import read_manifest
 from kvorum.backup.repository import Backup
-from kvorum.backup.state import BackupState
+from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
+from kvorum.backup.restoring.state import BackupState
+from kvorum.backup.stores.location import BackupPath
 from kvorum.base.overrides import override
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader

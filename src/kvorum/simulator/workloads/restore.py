@@ -10,8 +10,8 @@ from dataclasses import replace
 from functools import reduce
 from typing import Final
 
-from kvorum.backup.restore import Restore
-from kvorum.backup.state import BackupState
+from kvorum.backup.restoring.restore import Restore
+from kvorum.backup.restoring.state import BackupState
 from kvorum.base.retry import PROGRESS_TIMEOUT_SECONDS
 from kvorum.errors import KvorumError, SettingsInvalid
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of

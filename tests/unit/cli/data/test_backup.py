@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.backup.repository import Backup, find_backup
-from kvorum.backup.restore import Restore
+from kvorum.backup.restoring.restore import Restore
 from kvorum.client.sync_client import Client
 from kvorum.errors import Conflict
 from kvorum.model.records.causal_context import context_clock, context_dots

@@ -12,7 +12,7 @@ from kvorum.backup.continuous.log_file import log_name, pack_log_file
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.periods import GapCause, local_text
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
 from kvorum.backup.repository import backups_in
 from kvorum.testing import Cluster
 from tests.support.command_line import kvorum

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from kvorum.backup import disk_history
 from kvorum.backup.continuous import log_end
+from kvorum.backup.creation import disk_history
 from kvorum.backup.damage import REPAIR_REQUEST
 from kvorum.backup.repository import Backup, backups_in, check_backup
 from kvorum.testing import Cluster

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.backup import locks
-from kvorum.backup.create import make_backup
-from kvorum.backup.files import CLAIM, LOCK, MARKER
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.creation.scheduler import BackupScheduler
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
-from kvorum.backup.scheduler import BackupScheduler
+from kvorum.backup.stores import locks
+from kvorum.backup.stores.files import CLAIM, LOCK, MARKER
 from kvorum.errors import InUse, SettingsInvalid
 from tests.support.cluster_time import allow_backdating, set_cluster_time
 
@@ -144,7 +144,7 @@ def test_open_backup_stays_readable_when_pruning_moves_its_data(
     assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     with closing(Backup(backups_in(tmp_path)[-1])) as reader:
         before = check_backup(reader)
-        monkeypatch.setattr("kvorum.backup.retention.MIN_LIVE_FRACTION", 2.0)
+        monkeypatch.setattr("kvorum.backup.pruning.retention.MIN_LIVE_FRACTION", 2.0)
         assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
         assert check_backup(reader) == before == (before.records, 0, [])
 

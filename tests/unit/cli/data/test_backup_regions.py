@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvorum.backup.create import make_backup, notify_nodes
+from kvorum.backup.creation.create import make_backup, notify_nodes
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, find_backup
-from kvorum.backup.retention import remove_older
 from kvorum.errors import Overloaded
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.records.record import first_record

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.backup import partition_copier
-from kvorum.backup.data_file import DataFile
+from kvorum.backup.creation import partition_copier
+from kvorum.backup.formats.data_file import DataFile
 from kvorum.backup.repository import backups_in
 from kvorum.testing import Cluster
 from tests.support.cluster_time import allow_backdating, set_cluster_time

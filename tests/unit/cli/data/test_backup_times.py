@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
 from kvorum.cli.framework.time_arguments import Duration, Moment
 from kvorum.testing import Cluster
 from tests.support.cluster_time import set_cluster_time

@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from kvorum.backup.manifest import read_manifest
+from kvorum.backup.formats.manifest import read_manifest
 from kvorum.backup.repository import find_backup
 from kvorum.model.users import OWNER, key_of
 from kvorum.protocol.connections.authorization import Access

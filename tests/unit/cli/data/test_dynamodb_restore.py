@@ -7,9 +7,9 @@ import pytest
 
 from kvorum.api.dynamodb.store.catalog import TableRecord
 from kvorum.api.dynamodb.tool_operations import _owns_storage_names
-from kvorum.backup.data_file import BackupRow, empty_snapshot
-from kvorum.backup.leaf_index import LeafIndex
-from kvorum.backup.state import BackupState
+from kvorum.backup.formats.data_file import BackupRow, empty_snapshot
+from kvorum.backup.formats.leaf_index import LeafIndex
+from kvorum.backup.restoring.state import BackupState
 from kvorum.cli.data.dynamodb_restore import TableRestore
 from kvorum.model.dynamodb_locks import ABORTED, COMMITTED, Lock, commit_record_key, locked
 from kvorum.model.key_hashing import Locator

@@ -7,9 +7,9 @@ from itertools import pairwise
 
 import pytest
 
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.create import make_backup
+from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import BackupRepository
-from kvorum.backup.retention import remove_older
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.testing import Cluster
 from kvorum.wire.messages.membership_changes import MemberChange, MemberChanged

@@ -8,10 +8,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from kvorum.backup.catalog import Catalog
-from kvorum.backup.create import make_backup
+from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.creation.create import make_backup
 from kvorum.backup.repository import Backup
-from kvorum.backup.restore import Restore
+from kvorum.backup.restoring.restore import Restore
 from kvorum.errors import BadRequest
 from kvorum.model import table_options
 from kvorum.model.table_options import EXTRA_OPTIONS, OPTION_TYPES, OPTIONS, Option

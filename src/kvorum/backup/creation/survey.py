@@ -1,0 +1,282 @@
+"""Asks the nodes what they hold of some partitions, and decides whether a backup has read enough.
+
+A write was acknowledged by ``w`` nodes of one region. These can be owners, fallback nodes, or nodes
+that were owners before the partition moved. A backup therefore has every acknowledged write if, in
+every region, fewer than ``w`` of all these nodes remain unread. The nodes of one machine count
+only once, as they did for the write (``machine_counting.py``).
+"""
+
+import zlib
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.creation.machine_counting import Vouching
+from kvorum.base.retry import ProgressTimeout, Retry
+from kvorum.client.ops.control_requests import (
+    ControlRequest,
+    make_topology_request,
+)
+from kvorum.client.sync_client import Client
+from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, Overloaded
+from kvorum.model.cluster.machines import FailureDomains
+from kvorum.model.cluster.regions import entries_of, holders
+from kvorum.model.cluster.topology import FOUNDING_FORMAT, PartitionEntry, Topology
+from kvorum.model.merkle import LEAF_BYTES, LEAVES
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+
+# Timeout for a hash request, which a node can serve without reading records.
+HASHES_TIMEOUT_US: Final = 3_000_000
+# How long to wait for nodes to apply their Raft logs, which may need a leader election.
+DRAIN_TIMEOUT_SECONDS: Final = 30.0
+# After this many attempts, the backup continues although too few nodes of a region respond.
+REGION_ATTEMPTS: Final = 3
+# After a node fails to respond, the backup sends it no requests for this long.
+SKIP_UNRESPONSIVE_US: Final = 30_000_000
+
+
+@dataclass
+class Survey:
+    """The nodes' reports about one partition, from one round of requests."""
+
+    entries: dict[str, PartitionEntry]  # The partition's nodes in each region.
+    machines: FailureDomains
+    min_w: int = 1
+    vouched: frozenset[int] = frozenset()
+    # The packed hashes of all leaves, for each current or former owner that has responded.
+    hashes: dict[int, bytes] = field(default_factory=dict)
+    caught_up: set[int] = field(default_factory=set)
+    # The members whose records include every write that they acknowledged before the backup began:
+    # they have caught up, have applied their Raft logs, and know of no damaged record.
+    intact: set[int] = field(default_factory=set)
+    draining: set[int] = field(default_factory=set)  # The members that are applying Raft logs.
+    with_hints: set[int] = field(default_factory=set)
+    without_hints: set[int] = field(default_factory=set)
+
+    def incomplete_regions(self, records_read: set[int], hints_read: set[int]) -> list[str]:
+        """Return the regions in which a write may exist only on members that were not read."""
+        return [
+            region
+            for region, entry in self.entries.items()
+            if self._may_be_quorum(entry, _unread(entry, records_read, hints_read))
+        ]
+
+    def _may_be_quorum(self, entry: PartitionEntry, members: set[int]) -> bool:
+        if len(members) < min(self.min_w, len(entry.owners)):
+            return False
+        needed = min(self.min_w, self.machines.spanned_by(entry.owners, entry.others))
+        return self.machines.count(members) >= needed or not members <= self.vouched
+
+    def unread(self, records_read: set[int], hints_read: set[int]) -> set[int]:
+        """Return the members of all regions that may have a write that was not read."""
+        entries = self.entries.values()
+        return {member for entry in entries for member in _unread(entry, records_read, hints_read)}
+
+    @property
+    def unavailable_regions(self) -> list[str]:
+        """The regions that remain incomplete even if everything that was reported is read."""
+        return self.incomplete_regions(self.intact, self.with_hints | self.without_hints)
+
+
+def _record_holders(entry: PartitionEntry) -> set[int]:
+    # Future owners are left out, because every write also has a quorum among the current owners.
+    return {*entry.owners, *entry.last_owners, *entry.keepers}
+
+
+def _unread(entry: PartitionEntry, records_read: set[int], hints_read: set[int]) -> set[int]:
+    return (_record_holders(entry) - records_read) | ({*holders(entry)} - hints_read)
+
+
+def assignments_of(topology: Topology) -> dict[str, list[PartitionEntry]]:
+    """Return the nodes of all partitions, including fallback nodes, by region."""
+    is_format_1 = topology.format == FOUNDING_FORMAT
+    return {
+        region: list(
+            entries_with_fallbacks(topology) if is_format_1 else entries_of(topology, region)
+        )
+        for region in topology.regions
+    }
+
+
+class Surveyor:
+    """Sends the hash requests of one backup, and remembers which nodes do not respond."""
+
+    def __init__(self, client: Client, allow_incomplete: bool) -> None:
+        """With ``allow_incomplete``, a single owner is enough if no majority responds."""
+        self._client = client
+        self._allow_incomplete = allow_incomplete
+        self._backup_id = client.runtime.draw_id()
+        self.catalog = Catalog()
+        # The reason that is reported if the backup fails. Each error from a node replaces it.
+        self.last_error = "they are catching up"
+        self._skipped_regions: set[str] = set()  # The regions that are no longer waited for.
+        # For each unresponsive member, the client's time until which it is skipped.
+        self._skip_until: dict[int, int] = {}
+        self._topology: Topology | None = None
+        self._entries: dict[str, list[PartitionEntry]] = {}
+        self._machines = FailureDomains(())
+        # It lasts for the whole backup, because a node may hand over its older writes only after
+        # the other nodes' records were read.
+        self._vouching = Vouching()
+
+    @property
+    def region(self) -> str:
+        """The client's own region, as the topology names it."""
+        region, regions = self._client.runtime.routes.region or "", self._client.topology.regions
+        return region if region in regions else regions[0]
+
+    def survey(
+        self, partitions: Collection[int], on_wait: Callable[[], object]
+    ) -> dict[int, Survey]:
+        """Survey partitions, and wait for the nodes that a complete backup needs.
+
+        Raises ``CommandFailed`` if no majority of the owners responds in the client's region.
+        """
+        client = self._client
+        retry = Retry(client.runtime)
+        drain_timeout = ProgressTimeout(DRAIN_TIMEOUT_SECONDS, client.runtime.now)
+        awaited: set[str] = set()
+        attempts = 0
+        while True:
+            surveys = self._survey_once(partitions, awaited)
+            if self._topology is not client.topology:
+                continue
+            attempts += 1
+            problem = self._missing_majority(surveys)
+            awaited = {region for each in surveys.values() for region in each.unavailable_regions}
+            awaited -= self._skipped_regions
+            is_draining = any(each.draining for each in surveys.values())
+            if problem:
+                awaited.add(self.region)
+            elif not awaited or (
+                attempts >= REGION_ATTEMPTS and (not is_draining or drain_timeout.is_over())
+            ):
+                self._skipped_regions |= awaited
+                return surveys
+            if attempts > 1:
+                on_wait()
+                if not retry.pause() and problem:
+                    raise CommandFailed(problem)
+                self._ask({0: make_topology_request()})
+
+    def _missing_majority(self, surveys: dict[int, Survey]) -> str:
+        """Return the error message for the first partition with too few owners, or else ""."""
+        for partition, survey in surveys.items():
+            owners = survey.entries[self.region].owners
+            unavailable = len(set(owners) - survey.caught_up)
+            if 2 * unavailable >= len(owners) and not (self._allow_incomplete and survey.hashes):
+                return (
+                    f"{unavailable} of the {len(owners)} owners of "
+                    f"partition {partition} are unavailable ({self.last_error}), so the backup "
+                    "could miss acknowledged writes. Start those nodes and run the same command "
+                    "again, or back up the available data with --incomplete"
+                )
+        return ""
+
+    def _survey_once(self, partitions: Iterable[int], awaited: set[str]) -> dict[int, Survey]:
+        """Send one round of requests. Unresponsive members are asked only in awaited regions."""
+        surveys = {partition: self._new_survey(partition) for partition in partitions}
+        wanted: dict[int, list[int]] = {}
+        for partition, survey in surveys.items():
+            for region, entry in survey.entries.items():
+                for member in sorted({*holders(entry)}):
+                    if region in awaited or self._is_responsive(member):
+                        wanted.setdefault(member, []).append(partition)
+        for member, response in self._query(wanted, wanted.keys() - self.catalog.members).items():
+            self._add_response(surveys, member, response)
+            self._vouching.add(response.counts_machines)
+        min_w, vouched = self.catalog.min_w, self._vouching.members
+        for survey in surveys.values():
+            survey.min_w, survey.vouched = min_w, vouched
+        return surveys
+
+    def _add_response(
+        self, surveys: dict[int, Survey], member: int, response: HashesAnswer
+    ) -> None:
+        size = LEAVES // self._client.topology.ring_size * LEAF_BYTES
+        hashes = zlib.decompress(response.hashes) if response.is_compressed else response.hashes
+        for index, partition in enumerate(response.partitions):
+            survey = surveys[partition]
+            if not any(member in _record_holders(entry) for entry in survey.entries.values()):
+                continue
+            survey.hashes[member] = hashes[index * size : (index + 1) * size]
+            if partition not in response.behind:
+                survey.caught_up.add(member)
+                if response.is_draining:
+                    survey.draining.add(member)
+                elif partition not in response.damaged:
+                    survey.intact.add(member)
+        for partition in response.with_hints:
+            surveys[partition].with_hints.add(member)
+        for partition in response.without_hints:
+            surveys[partition].without_hints.add(member)
+
+    def _new_survey(self, partition: int) -> Survey:
+        topology = self._client.topology
+        if topology is not self._topology:
+            self._topology, self._entries = topology, assignments_of(topology)
+            self._machines = FailureDomains(topology.members)
+        entries = {region: entries[partition] for region, entries in self._entries.items()}
+        return Survey(entries, self._machines)
+
+    def refresh_catalog(self) -> None:
+        """Ask all responsive members for their tables again."""
+        members = [
+            each.id for each in self._client.topology.members if self._is_responsive(each.id)
+        ]
+        self._query({member: [] for member in members}, members)
+
+    def _query(
+        self, wanted: dict[int, list[int]], catalogs: Collection[int]
+    ) -> dict[int, HashesAnswer]:
+        """Ask members for the hashes of partitions, and those in ``catalogs`` for their tables."""
+        queries = {
+            member: HashesQuery(
+                0,
+                partitions,
+                backup=self._backup_id,
+                wants_catalog=member in catalogs,
+                accepts_compressed=True,
+            )
+            for member, partitions in wanted.items()
+        }
+        responses: dict[int, HashesAnswer] = self._ask(
+            {member: ControlRequest(query, HashesAnswer) for member, query in queries.items()}
+        )
+        for member, response in responses.items():
+            if response.epoch > self._client.topology.epoch:
+                self._ask({member: make_topology_request()})
+            if response.catalog is not None:
+                self.catalog.add(member, response.catalog)
+        return {
+            member: response
+            for member, response in responses.items()
+            if member in self.catalog.members and response.epoch <= self._client.topology.epoch
+        }
+
+    def _ask(self, requests: dict[int, ControlRequest[Any]]) -> dict[int, Any]:
+        """Send each request to its member (0 for any), and return the successful responses."""
+        for member, request in requests.items():
+            request.target, request.timeout = member, HASHES_TIMEOUT_US
+        results = self._client.runtime.run_many([*requests.values()], True)
+        responses = {}
+        for member, result in zip(requests, results, strict=True):
+            if isinstance(result, KvorumError):
+                self.record_failure(member, result)
+            else:
+                self._skip_until.pop(member, None)
+                responses[member] = result
+        return responses
+
+    def _is_responsive(self, member: int) -> bool:
+        return self._skip_until.get(member, 0) <= self._client.runtime.now()
+
+    def record_failure(self, member: int, error: KvorumError) -> None:
+        """Record why a member did not respond. Re-raise the error if it is not transient."""
+        if not isinstance(error, TRANSIENT_ERRORS):
+            raise error
+        self.last_error = str(error)
+        if not isinstance(error, Overloaded):
+            self._skip_until[member] = self._client.runtime.now() + SKIP_UNRESPONSIVE_US

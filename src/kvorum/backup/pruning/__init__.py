@@ -1,0 +1,1 @@
+"""Removes expired backups, and the data that only they needed."""
