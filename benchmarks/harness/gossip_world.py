@@ -24,10 +24,10 @@ from kvorum.model.cluster.member_status import (
 from kvorum.model.cluster.topology import Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
-from kvorum.protocol.broadcast_queue import BroadcastQueue
-from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.members.membership import Membership
+from kvorum.protocol.peers.broadcast_queue import BroadcastQueue
+from kvorum.protocol.peers.confirmation import Confirmation
 from kvorum.protocol.timers import Timers
 from kvorum.simulator.runtime.scheduler import Schedule
 from kvorum.simulator.trace import Trace

@@ -100,7 +100,7 @@ def install(log: str, modules: list[str]) -> None:
     importlib.import_module("kvorum.server.process")
     importlib.import_module("kvorum.features.registry")
     from kvorum.protocol import node
-    from kvorum.protocol.background_scheduler import Task
+    from kvorum.protocol.background.scheduler import Task
     from kvorum.protocol.reconfiguration import Reconfiguration
     from kvorum.protocol.topology.sync import TopologySync
 

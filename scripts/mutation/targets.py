@@ -183,7 +183,7 @@ SAFETY: Final = {
     ),
     "syncing before sending": Area(
         [
-            *_functions("protocol/durability_queue.py", "all_on_disk then wait drain"),
+            *_functions("protocol/disk/durability_queue.py", "all_on_disk then wait drain"),
             *_functions("wire/batch_server.py", "_schedule_sync_ack take_sync_ack"),
             "protocol/dispatch.py::_update_tables",
         ],
@@ -209,7 +209,7 @@ SAFETY: Final = {
             "unit/model/test_users.py",
             "unit/protocol/connections",
             "unit/protocol/tables/test_users.py",
-            "unit/protocol/test_tenants.py",
+            "unit/protocol/tenancy/test_tenants.py",
         ],
     ),
 }

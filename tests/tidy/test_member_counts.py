@@ -32,7 +32,7 @@ REASONS = {
         "protocol/topology/sync.py": 1,
         "protocol/members/failure_detector.py": 2,
         "protocol/members/gossip.py": 1,
-        "protocol/broadcast_queue.py": 1,
+        "protocol/peers/broadcast_queue.py": 1,
         "server/process.py": 1,
     },
     "asks whether a set of nodes is complete": {

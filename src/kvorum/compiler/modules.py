@@ -19,12 +19,6 @@ MYPY_VERSION: Final = "2.4.1"
 # - Long loops in worker threads must stay out, because compiled loops hold the GIL and so stall the
 #   event loop.
 COMPILED: Final = {
-    "base": "counters durations fault_points thresholds",
-    "client/core": "connection_pool key_order late_responses node_connection own_writes"
-    " pending_requests repeat_budget retry_policy routing send_window session slow_nodes transfers"
-    " upload_meter",
-    "client/net": "sockets",
-    "client/ops": "bulk_window multi_request request_state requests",
     "api/dynamodb": "api_call leader_functions node_call node_responses runtime stalls",
     "api/dynamodb/expressions": "conditions document_paths placeholders updates",
     "api/dynamodb/items": "index_reads operations page_builder",
@@ -32,22 +26,31 @@ COMPILED: Final = {
     "api/dynamodb/store": "bulk_reads claim_batches index_maintenance pending_write table_scan"
     " work_estimate writes",
     "api/dynamodb_server": "exchange runtime",
+    "api/http": "connection exchange request_parser",
+    "base": "counters durations fault_points thresholds",
+    "client/core": "connection_pool key_order late_responses node_connection own_writes"
+    " pending_requests repeat_budget retry_policy routing send_window session slow_nodes transfers"
+    " upload_meter",
+    "client/net": "sockets",
+    "client/ops": "bulk_window multi_request request_state requests",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage prefetch replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
     " leader log open_checks primary_region retention terms upkeep",
     "features/ranges": "range_read",
-    "api/http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
     "model/cluster": "ring",
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
     " record stored_record version_vector",
-    "protocol": "actions clock_monitor core disk_space durability_queue environment feature node"
-    " outcomes peer_features prefetch_plans prefetch_queues request_handlers shared_state timers",
+    "protocol": "clock_monitor core environment feature node outcomes request_handlers"
+    " shared_state timers",
     "protocol/connections": "fair_queue inbound input_pacing outbound peer_connector session",
+    "protocol/disk": "durability_queue space",
     "protocol/health": "conditions detection",
-    "protocol/replicas": "dead_ranges due_index merge_remote partition_state"
+    "protocol/peers": "features",
+    "protocol/prefetch": "plans queues",
+    "protocol/replicas": "actions dead_ranges due_index merge_remote partition_state"
     " reap_generations record_sender record_store read_checks scanner table_scanner table_positions"
     " table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"

@@ -23,9 +23,9 @@ from typing import Final
 from kvorum.base.overrides import override
 from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.errors import BadRequest, Overloaded
-from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.disk.space import Write
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.health.conditions import Condition

@@ -16,8 +16,8 @@ from kvorum.features.layout_conversion import LayoutConversion
 from kvorum.features.listing.list_keys import KeyListing
 from kvorum.features.listing.record_pages import RecordPages
 from kvorum.features.load.feature import LoadMonitor
+from kvorum.features.locks.watch import KeyWatches
 from kvorum.features.ranges.range_read import RangeReads
-from kvorum.features.ranges.watch import KeyWatches
 from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.request_tracing import Tracer

@@ -24,8 +24,8 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.key_observers import report_frame
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
+from kvorum.protocol.requests.key_observers import report_frame
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.shared_state import SharedState

@@ -17,12 +17,12 @@ from typing import Any, Final
 from kvorum.base.durations import LONG_POLL, QUIET_PERIOD
 from kvorum.base.overrides import override
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.actions import READ, SYNC, WRITE
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
+from kvorum.protocol.replicas.actions import READ, SYNC, WRITE
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.timers import Timer

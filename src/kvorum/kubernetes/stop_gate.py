@@ -16,7 +16,7 @@ from kvorum.kubernetes.api import Api, ApiError, is_deleted
 from kvorum.kubernetes.lease import Lease
 from kvorum.kubernetes.stateful_set import StatefulSet
 from kvorum.model.cluster.topology import Topology
-from kvorum.protocol.actions import MAJORITY
+from kvorum.protocol.replicas.actions import MAJORITY
 
 # The responses after a pod was deleted by force, or its service account was uninstalled.
 REMOVED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)

@@ -79,7 +79,8 @@ class ClientChannel(ABC):
         self.awaited_bytes = 0
         # Bit mask of the conflict resolution modes that the client supports.
         self.resolutions = KNOWN_RESOLUTIONS
-        # Whose share of the node's capacity the requests use (``tenants.py``). Empty for nodes.
+        # Whose share of the node's capacity the requests use (``tenancy/tenants.py``). Empty for
+        # nodes.
         self.tenant = ""
         # The authenticated user whose rights apply, or None if no authentication is required.
         self.caller: Caller | None = None
@@ -98,7 +99,7 @@ class ClientChannel(ABC):
         return ""
 
     def reports_own_keys(self) -> bool:
-        """Return whether this is an API that itself tells ``key_observers.py`` about its keys."""
+        """Return whether this API itself reports its keys to ``requests/key_observers.py``."""
         return False
 
     def continues_call(self, payload: bytes) -> bool:

@@ -98,8 +98,9 @@ class OpenRequests:
     def make_room(self, client: ClientChannel, limit: int, resource: str) -> None:
         """Ensure that the client's request fits within ``limit``, or raise ``Overloaded``.
 
-        At the limit, the largest tenant's newest request is refused instead (``tenants.py``), so
-        this suits only requests that write nothing. ``resource`` names the requests in messages.
+        At the limit, the largest tenant's newest request is refused instead
+        (``tenancy/tenants.py``), so this suits only requests that write nothing. ``resource`` names
+        the requests in messages.
         """
         if len(self.open) < limit:
             return

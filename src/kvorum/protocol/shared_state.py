@@ -15,11 +15,8 @@ from kvorum.model.keyspace import KEY_COMPLETE
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.tables import TableRegistry, default_table
-from kvorum.protocol.broadcast_queue import BroadcastQueue
-from kvorum.protocol.caller_policy import CallerPolicy
-from kvorum.protocol.confirmation import Confirmation
-from kvorum.protocol.disk_space import DiskSpace
-from kvorum.protocol.durability_queue import DurabilityQueue
+from kvorum.protocol.disk.durability_queue import DurabilityQueue
+from kvorum.protocol.disk.space import DiskSpace
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.feature import (
     BatchHandler,
@@ -28,10 +25,13 @@ from kvorum.protocol.feature import (
     TableKind,
     UnsupportedKind,
 )
-from kvorum.protocol.peer_features import PeerFeatures
-from kvorum.protocol.peer_queries import PeerQueries
+from kvorum.protocol.peers.broadcast_queue import BroadcastQueue
+from kvorum.protocol.peers.confirmation import Confirmation
+from kvorum.protocol.peers.features import PeerFeatures
+from kvorum.protocol.peers.queries import PeerQueries
 from kvorum.protocol.request_handlers import RequestHandler
-from kvorum.protocol.tenants import SharedLimits
+from kvorum.protocol.tenancy.caller_policy import CallerPolicy
+from kvorum.protocol.tenancy.tenants import SharedLimits
 from kvorum.protocol.timers import Timers
 from kvorum.storage.store import Store
 from kvorum.wire.messages import Message
@@ -95,7 +95,8 @@ class SharedState:
         # Closes all inbound connections. Set by the connection layer.
         self.close_inbound: Callable[[], None] = _ignore
         # Functions that receive the table's name and the partition key of each client request, and
-        # whether it is a write (``key_observers.py``). The list is empty while nobody counts keys.
+        # whether it is a write (``requests/key_observers.py``). The list is empty while nobody
+        # counts keys.
         self.key_observers: list[Callable[[str, bytes, bool], None]] = []
         # The optional features, in the order in which they are notified of events.
         self.features: list[Feature] = []

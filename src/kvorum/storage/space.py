@@ -1,7 +1,7 @@
 """Measures how much room a store has left, so that the node stops growing before its disk is full.
 
 Every remedy for a full disk needs writes: a delete stores a tombstone, a new node needs a vote, and
-a restart flushes the log. The store therefore keeps a **reserve**. ``protocol/disk_space.py``
+a restart flushes the log. The store therefore keeps a **reserve**. ``protocol/disk/space.py``
 decides which writes may use it.
 
 The **room** is the space that new records could use once the write buffer has been flushed. Limits

@@ -6,8 +6,8 @@ import pytest
 
 from kvorum import KvorumError
 from kvorum.base.config import NodeConfig
-from kvorum.protocol.actions import LEAD
 from kvorum.protocol.health.conditions import Condition
+from kvorum.protocol.replicas.actions import LEAD
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import Plan
 from kvorum.testing import Cluster, cluster

@@ -12,7 +12,7 @@ import pytest
 import kvorum.simulator.simulation
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy, OccupancyQueries
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.simulator.checks.linearizable import READ, HistoryOperation
 from kvorum.simulator.plans.plan import Plan, PlannedWork
 from kvorum.simulator.workloads.atomic_table import TABLE_ID, AtomicWorkload

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.key_hashing import engine_key
-from kvorum.protocol.local_get import local_get
+from kvorum.protocol.requests.local_get import local_get
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.testing import Cluster
 from kvorum.wire.client_frames import LEADER_SCAN, get_frame

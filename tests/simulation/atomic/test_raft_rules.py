@@ -18,7 +18,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.rebalancing.next_topology import Planner
-from kvorum.protocol.confirmation import Confirmation
+from kvorum.protocol.peers.confirmation import Confirmation
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from tests.simulation.membership.test_rebalancing import Mover, planner_disabled

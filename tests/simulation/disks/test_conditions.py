@@ -16,8 +16,8 @@ from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.protocol import actions
 from kvorum.protocol.health.conditions import Condition
+from kvorum.protocol.replicas import actions
 from kvorum.protocol.replicas.partition_state import ReplicaState, ReplicaUse
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.storage.space import SpaceLevel

@@ -16,10 +16,10 @@ from kvorum.features.atomic.raft.log import raft_state_key
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.keyspace import KEY_DISK_PROBE, SPACE_HINTS, SPACE_LOG, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
-from kvorum.protocol.background_scheduler import BackgroundScheduler
-from kvorum.protocol.local_get import local_get
+from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.scanner import Scanner
+from kvorum.protocol.requests.local_get import local_get
 from kvorum.simulator.runtime import machine as machines
 from kvorum.storage.wal_replay import segment_name, segment_number
 from kvorum.testing import Cluster

@@ -11,7 +11,7 @@ import pytest
 
 import kvorum
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.protocol import actions
+from kvorum.protocol.replicas import actions
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.testing import Cluster
 from kvorum.wire.framing import PROTOCOL_VERSION

@@ -17,8 +17,8 @@ import pytest
 
 from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
-from kvorum.protocol.background_share import WINDOW_MAX_US, WINDOW_US
+from kvorum.protocol.background.scheduler import BackgroundScheduler, Task
+from kvorum.protocol.background.share import WINDOW_MAX_US, WINDOW_US
 from kvorum.simulator.faults.membership_changes import join
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World

@@ -31,7 +31,7 @@ from kvorum.model.records.version_vector import make_actor
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, Work
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.clock_monitor import PeerClocks
-from kvorum.protocol.durability_queue import AwaitsDisk, DurabilityQueue
+from kvorum.protocol.disk.durability_queue import AwaitsDisk, DurabilityQueue
 from kvorum.protocol.environment import end_request
 from kvorum.protocol.hints.eviction import Eviction
 from kvorum.protocol.hints.handoff import Handoff, HintDelivery

@@ -7,10 +7,10 @@ from kvorum.client.locks.lease import Lease
 from kvorum.client.locks.lock import Lock
 from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.client.runtime.turns import Turn
-from kvorum.features.ranges.watch import KeyWatches
+from kvorum.features.locks.watch import KeyWatches
 from kvorum.features.table_activity import TableActivity
 from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord
-from kvorum.protocol.peer_queries import PeerQueries
+from kvorum.protocol.peers.queries import PeerQueries
 from tests.support.api_model import clients
 
 

@@ -16,7 +16,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
 )
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy, AntiEntropySession
-from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED, BackgroundScheduler
+from kvorum.protocol.background.scheduler import RECORD_RECEIVED, RUN_RECEIVED, BackgroundScheduler
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World

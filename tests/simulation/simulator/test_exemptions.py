@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.protocol.confirmation import voters_of
+from kvorum.protocol.peers.confirmation import voters_of
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan

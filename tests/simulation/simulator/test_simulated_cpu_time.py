@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background_scheduler import Task
+from kvorum.protocol.background.scheduler import Task
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan

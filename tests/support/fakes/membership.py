@@ -10,10 +10,10 @@ from kvorum.model.cluster.member_status import MemberState, MemberStatus, Member
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
-from kvorum.protocol.broadcast_queue import BroadcastQueue
-from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.members.membership import Membership
-from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.peers.broadcast_queue import BroadcastQueue
+from kvorum.protocol.peers.confirmation import Confirmation
+from kvorum.protocol.peers.features import PeerFeatures
 from kvorum.protocol.timers import Timers
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import GossipMessage, GossipPayload, Probe, TopologyPush

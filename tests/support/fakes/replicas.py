@@ -21,7 +21,7 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.model.records.version_vector import make_dot
 from kvorum.model.request_settings import RequestSettings
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.background_scheduler import BackgroundScheduler
+from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.health.conditions import Conditions
 from kvorum.protocol.hints.hint_store import Hints

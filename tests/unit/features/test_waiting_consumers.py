@@ -14,7 +14,7 @@ from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.follow.survey import Surveys
 from kvorum.features.table_activity import TableActivity, _Subscription
-from kvorum.protocol.peer_queries import PeerQueries
+from kvorum.protocol.peers.queries import PeerQueries
 from kvorum.testing import Cluster
 from kvorum.wire.messages.activity import StampQuery
 from kvorum.wire.messages.changes import NOW, ChangesQuery, WaitQuery

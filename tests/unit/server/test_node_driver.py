@@ -10,7 +10,7 @@ import pytest
 from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_DISK_PROBE
-from kvorum.protocol.background_scheduler import BackgroundScheduler
+from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.timers import Timer

@@ -55,11 +55,11 @@ from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, LEGACY_CONSUMERS
-from kvorum.protocol.actions import WRITE
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
+from kvorum.protocol.replicas.actions import WRITE
 from kvorum.server.process import RunningNode
 
 # The longest measurement of the busiest keys. It continues if the HTTP client disconnects.

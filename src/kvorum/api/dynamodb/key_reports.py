@@ -1,4 +1,4 @@
-"""Reports the items that API calls read and write to ``protocol/key_observers.py``.
+"""Reports the items that API calls read and write to ``protocol/requests/key_observers.py``.
 
 One write of an item can take several native requests, for locks and index entries, and their keys
 are encoded. Operations therefore report each item themselves, once and as the application names it.
@@ -16,7 +16,7 @@ from kvorum.api.dynamodb.schema.numbers import normal
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.api.dynamodb.store.pending_write import ItemWrite
 from kvorum.model.dynamodb_names import PREFIX
-from kvorum.protocol.key_observers import report_key
+from kvorum.protocol.requests.key_observers import report_key
 
 
 def report_reads(call: ApiCall, table: DynamoTable, keys: Iterable[Item]) -> None:

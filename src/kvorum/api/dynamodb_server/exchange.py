@@ -22,7 +22,7 @@ from kvorum.base.counters import DynamoCounts
 from kvorum.base.overrides import override
 from kvorum.errors import Overloaded
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access
-from kvorum.protocol.tenants import user_tenant
+from kvorum.protocol.tenancy.tenants import user_tenant
 
 if TYPE_CHECKING:
     from kvorum.api.dynamodb_server.service import DynamoApi

@@ -10,7 +10,7 @@ from kvorum.errors import Overloaded, Refused, code_of
 from kvorum.model.rate_limits import USER_LIMITS
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
 from kvorum.protocol.request_handlers import RequiredRight
-from kvorum.protocol.tenants import user_tenant
+from kvorum.protocol.tenancy.tenants import user_tenant
 
 if TYPE_CHECKING:
     from kvorum.api.http.connection import HttpConnection

@@ -22,7 +22,7 @@ from kvorum.api.http.exchange import HttpExchange, HttpResponse
 from kvorum.api.http.headers import Headers, is_local_host
 from kvorum.base.config import NodeConfig
 from kvorum.client.net.addresses import Address
-from kvorum.protocol.tenants import address_tenant, largest_tenants
+from kvorum.protocol.tenancy.tenants import address_tenant, largest_tenants
 from kvorum.server.net.listen import serve, stop_listening
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode

@@ -2,7 +2,7 @@
 
 With ``If-None-Match``, the request waits until the record has a different ETag. Without that
 header, it waits until the key has a value. The key is read once, and again whenever its change
-token (``mark``) changes. See ``features/ranges/watch.py``.
+token (``mark``) changes. See ``features/locks/watch.py``.
 """
 
 from kvorum.api.http.errors import HttpProblem

@@ -12,7 +12,7 @@ The holder counts the time to live from the moment at which it *sent* its last s
 subtracts a margin for clock errors. It therefore gives up before another process can take over.
 
 The lease of a lock (``has_queue``) is granted in order. Its waiters stand in a line at a node,
-which tells only the first of them about a release (``features/ranges/lock_line.py``). A client that
+which tells only the first of them about a release (``features/locks/lock_line.py``). A client that
 waits at another node, or does not wait at all, could still be faster again and again. So after a
 while, the first waiter adds itself to a queue in the record. A release then names it as the holder
 for a short time. That grants nothing until the waiter has written the record itself, but it keeps

@@ -45,7 +45,7 @@ from kvorum.model.records.record import HEAD_BYTES
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import (

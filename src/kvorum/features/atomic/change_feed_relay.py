@@ -21,7 +21,7 @@ from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
 from kvorum.wire.codec import decode_answer, encode
 from kvorum.wire.framing import LENGTH_BYTES

@@ -25,7 +25,7 @@ from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, HistoryResponse
 
 INDEX_BYTES: Final = 8  # The keys of entries and of spared entries both end with the index.

@@ -10,7 +10,7 @@ from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US, HistoryTran
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NEVER
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import Confirmations, NoResponse
+from kvorum.protocol.peers.queries import Confirmations, NoResponse
 from kvorum.wire.messages.log_history import HistoryOffer, HistoryOfferResponse
 
 

@@ -26,7 +26,7 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history import LogHistory
 from kvorum.features.atomic.raft.history_pages import HistoryPage, extent_of, store_page
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.protocol.background_scheduler import (
+from kvorum.protocol.background.scheduler import (
     BYTES_SHIFT,
     RECORD_SENT,
     RUN_RECEIVED,
@@ -34,8 +34,8 @@ from kvorum.protocol.background_scheduler import (
     Task,
 )
 from kvorum.protocol.core import Core
-from kvorum.protocol.disk_space import Write
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.disk.space import Write
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.storage.engine import EngineDamaged, EngineFailed
 from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, HistoryResponse
 

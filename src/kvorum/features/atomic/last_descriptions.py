@@ -14,7 +14,7 @@ from kvorum.model.key_hashing import SORT_KEY_OFFSET, is_in_record_space
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.wire.messages.dynamodb import DescriptionQuery, DescriptionResponse
 
 # A version and an encoded description, which is empty if the table is deleted or unknown.

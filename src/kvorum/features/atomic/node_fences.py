@@ -23,7 +23,7 @@ from typing import Final
 from kvorum.features.atomic.occupancy import REMOTE_TIMEOUT_US
 from kvorum.model.keyspace import SPACE_FENCES
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.wire.messages.dynamodb import FenceQuery, FenceResponse
 
 ROUNDS: Final = 2

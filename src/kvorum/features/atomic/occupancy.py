@@ -27,7 +27,7 @@ from kvorum.features.atomic.mutations import is_alive
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages.listing import Standing
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse

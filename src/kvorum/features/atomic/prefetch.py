@@ -1,4 +1,4 @@
-"""The reads of atomic tables, for ``protocol/prefetch_plans.py``."""
+"""The reads of atomic tables, for ``protocol/prefetch/plans.py``."""
 
 from kvorum.features.atomic.leader_scan import LOG_SCAN_BYTES, LOG_SCAN_ENTRIES, scan_routing_key
 from kvorum.features.atomic.raft.append_entries import HAS_CHECKS, decode_append_entries

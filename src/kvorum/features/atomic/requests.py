@@ -99,13 +99,13 @@ from kvorum.model.records.stored_record import (
     record_offset,
 )
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.actions import APPEND, LEAD
 from kvorum.protocol.core import Core
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.disk.space import Write
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
+from kvorum.protocol.replicas.actions import APPEND, LEAD
 from kvorum.protocol.replicas.dead_ranges import DeadRun
 from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
 from kvorum.protocol.replicas.version_writer import NotWritten

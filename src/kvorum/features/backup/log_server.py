@@ -21,7 +21,7 @@ from kvorum.base.durations import BACKUP_DRAIN
 from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.features.backup.log_pages import read_page
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, Task
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature

@@ -25,7 +25,7 @@ from kvorum.model.keyspace import BEYOND_HINTS
 from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler

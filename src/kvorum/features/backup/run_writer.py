@@ -25,14 +25,14 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import TableSettings, is_internal
 from kvorum.model.users import AccessLevel
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.key_observers import report_key
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
+from kvorum.protocol.requests.key_observers import report_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import record_error
 from kvorum.protocol.shared_state import SharedState

@@ -19,7 +19,7 @@ from kvorum.model.records.merge import visible_values
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import is_damaged, partition_key_of, record_of
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.replicas.record_store import RecordStore

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvorum.features.targeted_search import TargetedSearch
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.consumers import LocalCandidates, LocalCandidatesQuery
 

@@ -25,10 +25,10 @@ from kvorum.features.listing.page_rows import (
     owners_needed,
 )
 from kvorum.model.request_settings import RequestSettings
-from kvorum.protocol.background_scheduler import RECORD_READ
+from kvorum.protocol.background.scheduler import RECORD_READ
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,

@@ -21,7 +21,7 @@ from kvorum.features.listing.local_replica import (
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
-from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import PendingWrites
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests

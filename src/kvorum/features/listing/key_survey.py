@@ -15,7 +15,7 @@ from kvorum.features.listing.local_replica import partition_at
 from kvorum.model.cluster.regions import entries_of, primary_region_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.wire.messages.listing import KeyScanQuery, KeyScanResponse, KeysQuery, Standing
 
 

@@ -30,8 +30,8 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.local_get import GetResult, local_get
 from kvorum.protocol.request_handlers import RequestHandler, readers
+from kvorum.protocol.requests.local_get import GetResult, local_get
 from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, get_frame
 from kvorum.wire.codec import encode

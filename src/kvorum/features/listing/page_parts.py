@@ -15,7 +15,7 @@ from kvorum.features.listing.page_rows import (
 )
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.request_settings import RequestSettings
-from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import PendingWrites
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests

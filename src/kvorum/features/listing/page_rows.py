@@ -12,7 +12,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
 from kvorum.model.request_settings import RequestSettings
-from kvorum.protocol.background_scheduler import RECORD_READ
+from kvorum.protocol.background.scheduler import RECORD_READ
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.requests.get import response_frame

@@ -53,12 +53,12 @@ from kvorum.model.merkle import entry_hash
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
 from kvorum.model.request_settings import RequestSettings
-from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler, PendingWrites
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.request_handlers import RequestHandler, readers

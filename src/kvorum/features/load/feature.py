@@ -18,7 +18,7 @@ from kvorum.features.load.key_sampler import KeySampler
 from kvorum.features.load.sizing import FULL, Sizing, size_region
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message, NodeLoad, StatusAnswer
 from kvorum.wire.messages.load import LoadQuery, LoadResponse

@@ -1,1 +1,1 @@
-"""Range reads over sort keys, and watches that wait for a key to change."""
+"""Range reads over sort keys."""

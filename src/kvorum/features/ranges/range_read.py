@@ -54,12 +54,12 @@ from kvorum.protocol.environment import (
 )
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
-from kvorum.protocol.local_get import GetResult, local_get
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, ReplicaUse
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import ABSENT, response_frame
+from kvorum.protocol.requests.local_get import GetResult, local_get
 from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS, LocalState, RestartableRead
 from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet

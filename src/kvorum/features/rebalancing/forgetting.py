@@ -38,7 +38,7 @@ from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.regions import entries_of, holders, view_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.protocol.core import Core
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.replicas.partition_state import ReplicaRole, ReplicaState
 from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 

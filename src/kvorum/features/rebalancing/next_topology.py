@@ -39,7 +39,7 @@ from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import is_spread_noted, plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import PlanInvalid, check_plan
-from kvorum.protocol.background_scheduler import Task, take_steps
+from kvorum.protocol.background.scheduler import Task, take_steps
 from kvorum.protocol.core import Core
 
 if TYPE_CHECKING:

@@ -35,8 +35,8 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_VOTE
-from kvorum.protocol.actions import CHOOSE_TOPOLOGY
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.actions import CHOOSE_TOPOLOGY
 from kvorum.protocol.timers import Timer
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.damage_report import RepairStage, Votes

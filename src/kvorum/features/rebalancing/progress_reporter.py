@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Final
 from kvorum.base.overrides import override
 from kvorum.model.cluster.topology import Word
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.protocol.background_scheduler import Task, take_steps
+from kvorum.protocol.background.scheduler import Task, take_steps
 from kvorum.protocol.core import Core
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.disk.space import Write
 from kvorum.protocol.replicas.partition_state import Partition, ReplicaRole, ReplicaState
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.put import PutCoordinator

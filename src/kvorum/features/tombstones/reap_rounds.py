@@ -46,7 +46,7 @@ from kvorum.model.records.stored_record import (
     with_local_dot,
 )
 from kvorum.model.records.version_vector import ACTOR_BYTES
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by

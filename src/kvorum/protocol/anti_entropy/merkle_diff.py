@@ -46,11 +46,10 @@ from kvorum.base.durations import DIFF_QUERY_WORK, RECHECK_DELAY
 from kvorum.base.thresholds import BULK_RECORDS_MIN, BUSY_ROUNDS_MAX, REPAIR_BYTES_MAX
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
-from kvorum.protocol.actions import HAND_OVER
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers, Initiator
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.anti_entropy.repair_batch import Deliveries, RepairBatch
-from kvorum.protocol.background_scheduler import (
+from kvorum.protocol.background.scheduler import (
     BYTES_SHIFT,
     RECORD_READ,
     RECORD_RECEIVED,
@@ -59,8 +58,9 @@ from kvorum.protocol.background_scheduler import (
     RUN_SENT,
     BackgroundScheduler,
 )
-from kvorum.protocol.background_share import FULL_SHARE
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.background.share import FULL_SHARE
+from kvorum.protocol.disk.space import Write
+from kvorum.protocol.replicas.actions import HAND_OVER
 from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.reap_generations import ReapGenerations

@@ -32,7 +32,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     xor_of_hashes,
 )
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
-from kvorum.protocol.background_scheduler import RECORD_READ, RECORD_SENT, RUN_RECEIVED
+from kvorum.protocol.background.scheduler import RECORD_READ, RECORD_SENT, RUN_RECEIVED
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (

@@ -52,7 +52,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
 from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder
 from kvorum.protocol.anti_entropy.transfer_rate import TransferRate
-from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
+from kvorum.protocol.background.scheduler import BackgroundScheduler, Task
 from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.catch_up import CatchUp

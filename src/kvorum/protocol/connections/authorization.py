@@ -50,7 +50,6 @@ from kvorum.model.users import (
     rights_text,
 )
 from kvorum.model.users import Caller as Caller
-from kvorum.protocol.caller_policy import CallerPolicy
 from kvorum.protocol.connections.audit import (
     BULK_ACCESS,
     TRIGGER_RECORD,
@@ -80,6 +79,7 @@ from kvorum.protocol.request_handlers import (
 )
 from kvorum.protocol.tables.rate_limiter import keys_in, table_in
 from kvorum.protocol.tables.users import Accounts, issues_key
+from kvorum.protocol.tenancy.caller_policy import CallerPolicy
 from kvorum.wire.client_frames import (
     LEADER_SCAN,
     REQUEST_NUMBER_OFFSET,

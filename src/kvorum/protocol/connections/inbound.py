@@ -32,8 +32,8 @@ from kvorum.protocol.connections.fair_queue import Backlog, FairQueue
 from kvorum.protocol.connections.input_pacing import PACED_BATCH_BYTES_MIN, InputPacing
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.protocol.connections.shares import ConnectionShares
-from kvorum.protocol.prefetch_queues import FrameGate
-from kvorum.protocol.tenants import address_tenant, user_tenant
+from kvorum.protocol.prefetch.queues import FrameGate
+from kvorum.protocol.tenancy.tenants import address_tenant, user_tenant
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.client_frames import (
     FLAGS_OFFSET,

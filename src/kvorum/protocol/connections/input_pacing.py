@@ -15,7 +15,7 @@ the same as a delay in the network.
 
 from typing import Final
 
-from kvorum.protocol.background_scheduler import STEP_US
+from kvorum.protocol.background.scheduler import STEP_US
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.timers import Timer, Timers
 

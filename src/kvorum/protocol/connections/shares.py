@@ -1,4 +1,4 @@
-"""Chooses the native connection that gives way to a new one (``protocol/tenants.py``).
+"""Chooses the native connection that gives way to a new one (``tenancy/tenants.py``).
 
 A leaking program keeps trying to connect, so a decision must not visit all connections.
 """
@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from kvorum.protocol.shared_state import SharedState
-from kvorum.protocol.tenants import largest_tenants
+from kvorum.protocol.tenancy.tenants import largest_tenants
 
 if TYPE_CHECKING:
     from kvorum.protocol.connections.inbound import InboundSession

@@ -20,7 +20,7 @@ the request path the component that has them enforces them, as the store does by
 from collections.abc import Callable, Iterable
 from enum import Enum
 
-from kvorum.protocol.actions import (
+from kvorum.protocol.replicas.actions import (
     ALL_REQUESTS,
     APPEND,
     CAMPAIGN,

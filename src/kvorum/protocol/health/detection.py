@@ -2,7 +2,7 @@
 
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.core import Core
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.disk.space import Write
 from kvorum.protocol.health.conditions import Condition, Conditions
 from kvorum.protocol.replicas.partition_state import NOT_READY
 

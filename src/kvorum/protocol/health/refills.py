@@ -8,9 +8,9 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.model.keyspace import KEY_DISK_PROBE
-from kvorum.protocol.actions import VOUCH
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.survey import INTACT, stores_records
+from kvorum.protocol.replicas.actions import VOUCH
 from kvorum.storage.damage_report import DamageReport, RepairStage, Votes
 from kvorum.wire.messages import (
     ROLE_DAMAGED,

@@ -26,7 +26,7 @@ from kvorum.model.records.hint import (
 )
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import partition_key_of, record_of
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner

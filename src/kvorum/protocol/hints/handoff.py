@@ -25,8 +25,7 @@ from kvorum.base.durations import HINT_CREDIT, HINT_OFFER_INTERVAL
 from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_HINTS, table_id_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
-from kvorum.protocol.actions import HAND_OVER
-from kvorum.protocol.background_scheduler import (
+from kvorum.protocol.background.scheduler import (
     BYTES_SHIFT,
     RECORD_READ,
     RECORD_SENT,
@@ -34,6 +33,7 @@ from kvorum.protocol.background_scheduler import (
     Task,
 )
 from kvorum.protocol.hints.hint_store import HINTS_PER_LOAD_STEP, Backlog, Hints
+from kvorum.protocol.replicas.actions import HAND_OVER
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations

@@ -18,7 +18,7 @@ from kvorum.model.key_hashing import (
 from kvorum.model.records.stored_record import local_dot_of, record_of
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.hints.hint_store import Hints
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (

@@ -2,7 +2,7 @@
 
 A **belief** is what a node knows about a member: its SWIM state and its incarnation number.
 
-**Broadcasts** (``protocol/broadcast_queue.py``) are piggybacked on the messages that the failure
+**Broadcasts** (``peers/broadcast_queue.py``) are piggybacked on the messages that the failure
 detector sends anyway.
 
 **Push-pull** repairs whatever the broadcasts have missed. Every message contains the sender's
@@ -23,8 +23,8 @@ from kvorum.model.cluster.member_status import (
     MemberStatus,
     is_newer_status,
 )
-from kvorum.protocol.confirmation import INITIAL_SYNCS_MAX
 from kvorum.protocol.core import Core
+from kvorum.protocol.peers.confirmation import INITIAL_SYNCS_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import (
     GossipPayload,

@@ -35,7 +35,7 @@ from typing import Final
 from kvorum.base.overrides import override
 from kvorum.base.thresholds import RUNNING_DUE_CALLS_MAX
 from kvorum.model.keyspace import SPACE_DUE, SPACE_HINTS, SPACE_RECORDS
-from kvorum.protocol.background_scheduler import RECORD_RECEIVED, BackgroundScheduler, Task
+from kvorum.protocol.background.scheduler import RECORD_RECEIVED, BackgroundScheduler, Task
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.replicas.due_index import EXAMINE, REAP, DueRow
 from kvorum.protocol.replicas.record_store import RecordStore

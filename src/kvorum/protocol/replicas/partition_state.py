@@ -32,7 +32,7 @@ from typing import Final
 from kvorum.model.cluster.topology import Topology, skipped_nodes
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
-from kvorum.protocol.actions import HAND_OVER, READ, READ_QUORUM
+from kvorum.protocol.replicas.actions import HAND_OVER, READ, READ_QUORUM
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.listing import Standing
 

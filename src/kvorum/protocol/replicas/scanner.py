@@ -9,7 +9,7 @@ failure, because client requests fail in the same way and report it.
 from typing import Final
 
 from kvorum.base.overrides import override
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.storage.layout_views import LayoutState
 from kvorum.storage.prefetch import READ_AHEAD, Wait
 from kvorum.storage.scan_window import Scan

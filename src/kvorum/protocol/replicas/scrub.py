@@ -39,7 +39,7 @@ from kvorum.model.merkle import (
     leaf_start,
     leaves_between,
 )
-from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.read_checks import WRONG_RECORDS
 from kvorum.protocol.replicas.record_store import RecordStore

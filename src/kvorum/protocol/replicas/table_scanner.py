@@ -5,7 +5,7 @@ from typing import Final
 
 from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.protocol.replicas.scanner import CHUNK_COST, READ_BYTES, Scanner
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.store import Store

@@ -105,7 +105,7 @@ from kvorum.model.records.version_vector import (
 from kvorum.model.request_settings import RequestSettings
 from kvorum.model.tables import TableSettings, is_internal
 from kvorum.protocol.clock_monitor import PeerClocks
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.disk.space import Write
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState

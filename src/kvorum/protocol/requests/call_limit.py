@@ -8,7 +8,7 @@ The limit follows the latency, so it also adapts to slow disks and to overloaded
 rises by one for each fast call while others are waiting, and falls by one for each slow call. A
 slow call also stops counting, so that calls for an unavailable partition cannot hold all places.
 "Fast" and "slow" allow for the time that calls take without load. A batch has a weight, and
-counts as that many calls. The tenants of waiting calls take turns (``protocol/tenants.py``).
+counts as that many calls. The tenants of waiting calls take turns (``tenancy/tenants.py``).
 
 Native clients pipeline their requests, and have ``connections/fair_queue.py`` instead.
 """

@@ -24,7 +24,7 @@ from typing import Final
 from kvorum.base.durations import FREEZE_BACKLOG
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.requests.deduplication import PUT_FORWARDED, PutIds
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import REPEATABLE, PutRequest

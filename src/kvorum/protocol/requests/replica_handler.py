@@ -28,10 +28,10 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_local_dot,
 )
-from kvorum.protocol.actions import READ, READ_QUORUM, WRITE
-from kvorum.protocol.disk_space import Write
+from kvorum.protocol.disk.space import Write
 from kvorum.protocol.health.conditions import Conditions
 from kvorum.protocol.hints.hint_store import Hints
+from kvorum.protocol.replicas.actions import READ, READ_QUORUM, WRITE
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations, pack_stale

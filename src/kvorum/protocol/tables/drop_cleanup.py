@@ -20,7 +20,7 @@ from kvorum.model.key_hashing import (
     table_id_of,
 )
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_SWEPT
-from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
+from kvorum.protocol.background.scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvorum.model.merkle import LEAVES, spans_of
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated

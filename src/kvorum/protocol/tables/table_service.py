@@ -66,13 +66,13 @@ from kvorum.model.tables import (
     with_options,
 )
 from kvorum.model.users import AclRegister, UserRegistry, register_error
-from kvorum.protocol.background_scheduler import BackgroundScheduler
+from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import ClockLease
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.internal_errors import contain, failure_frame
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.replicas.version_writer import VersionWriter

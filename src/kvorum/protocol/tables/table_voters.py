@@ -5,7 +5,7 @@ partition could each create a name, a drop on one side would delete the other si
 creation or a drop therefore succeeds only once it is on the disks of a majority of the voters. Any
 two majorities share a voter, so a later creation learns of the drop and takes the next id. For the
 same reason, a table that a majority of the voters does not know has never been created
-successfully, unless their disks are new (``protocol/confirmation.py``).
+successfully, unless their disks are new (``peers/confirmation.py``).
 
 The voters are those of the topology. There are three on different machines, however large the
 cluster is, and a cluster of one or two nodes has one.
@@ -14,7 +14,7 @@ cluster is, and a cluster of one or two nodes has one.
 from collections.abc import Container
 
 from kvorum.errors import QuorumNotMet
-from kvorum.protocol.confirmation import is_majority, voters_of
+from kvorum.protocol.peers.confirmation import is_majority, voters_of
 from kvorum.protocol.shared_state import SharedState
 
 

@@ -17,8 +17,8 @@ from kvorum.model.users import (
     rights_text,
     secret_id_of,
 )
-from kvorum.protocol.confirmation import Confirmation
 from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.peers.confirmation import Confirmation
 from kvorum.protocol.tables.table_service import Tables
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList

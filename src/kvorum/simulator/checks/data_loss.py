@@ -16,7 +16,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_GENERATIONS, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.protocol.confirmation import is_majority, voters_of
+from kvorum.protocol.peers.confirmation import is_majority, voters_of
 from kvorum.simulator.checks.key_history import FOREVER, AcknowledgedCopy, KeyHistory, Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.ledger import BUFFERED, SYNCED, Cause, Loss

@@ -130,7 +130,7 @@ class Plan:
     # handles all input that has arrived by then.
     gather: int = 50
     message_cost: int = 0  # CPU time that a process needs for one message.
-    # CPU time for one unit of background work (see ``protocol/background_scheduler.py``).
+    # CPU time for one unit of background work (see ``protocol/background/scheduler.py``).
     unit_cost: int = 0
     # Whether all delays are constant and data is never split in transit. Tests that compare traces
     # with stored copies need this.

@@ -1,4 +1,4 @@
-"""The messages with which members report their disk space. See ``protocol/disk_space.py``."""
+"""The messages with which members report their disk space. See ``protocol/disk/space.py``."""
 
 from kvorum.wire.messages import Message
 
@@ -13,7 +13,7 @@ class SpaceNotice(Message, tag=440):
 class DiskUsageNotice(Message, tag=751):
     """Member to member on the same host: the sender's use of its file system.
 
-    See ``protocol/disk_sharing.py``. The sizes are those of ``storage/space.py:DiskUsage``.
+    See ``protocol/disk/sharing.py``. The sizes are those of ``storage/space.py:DiskUsage``.
     """
 
     file_system: str  # Equal for nodes that share a file system, and empty without a disk.

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.base.durations import LONG_POLL
 from kvorum.base.text_encoding import from_base64url, to_base64url
-from kvorum.features.ranges.watch import WAKE_DELAY_US
+from kvorum.features.locks.watch import WAKE_DELAY_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import HttpResponse

@@ -7,8 +7,8 @@ import pytest
 
 import kvorum
 from kvorum.client.locks.lease import HANDOVER_US
-from kvorum.features.ranges.lock_line import UNCLAIMED_US
-from kvorum.features.ranges.watch import KeyWatches
+from kvorum.features.locks.lock_line import UNCLAIMED_US
+from kvorum.features.locks.watch import KeyWatches
 from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord
 from kvorum.model.tables import LOCKS
 from kvorum.testing import Cluster

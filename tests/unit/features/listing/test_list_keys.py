@@ -10,7 +10,7 @@ from kvorum.features.listing.key_scans import EXAMINED_MAX
 from kvorum.features.listing.list_keys import LISTINGS_MAX, KeyListing
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.background_scheduler import RECORD_READ
+from kvorum.protocol.background.scheduler import RECORD_READ
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import TOMBSTONE

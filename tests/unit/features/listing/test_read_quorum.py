@@ -10,7 +10,7 @@ from kvorum import IncompleteReadWarning, QuorumNotMet
 from kvorum.client import record_listing
 from kvorum.features.listing import key_scans, record_pages
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.peers.features import PeerFeatures
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.features.load.key_sampler import KeySampler
-from kvorum.protocol.key_observers import report_key
+from kvorum.protocol.requests.key_observers import report_key
 from tests.support.fakes.recording import core_on
 
 

@@ -20,7 +20,7 @@ from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
-from kvorum.protocol.confirmation import Confirmation
+from kvorum.protocol.peers.confirmation import Confirmation
 from kvorum.protocol.timers import Timers
 from kvorum.storage.damage_report import DamageReport, Votes
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise

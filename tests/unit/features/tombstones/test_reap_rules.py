@@ -16,7 +16,7 @@ from kvorum.model.records.reapable import reap_note, reapable_at, without_actors
 from kvorum.model.records.record import first_record, lww_record, record_digest
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.records.version_vector import make_actor, make_dot
-from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED
+from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED
 from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.partition_state import ReplicaRole, ReplicaState
 from kvorum.protocol.replicas.reap_generations import make_generation

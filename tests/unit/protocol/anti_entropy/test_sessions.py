@@ -7,7 +7,7 @@ from kvorum.base.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY
 from kvorum.model.merkle import leaf_of, spans_of
 from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, pack_hashes
 from kvorum.protocol.anti_entropy.sessions import AntiEntropySession
-from kvorum.protocol.background_scheduler import RUN_RECEIVED
+from kvorum.protocol.background.scheduler import RUN_RECEIVED
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyDigest,

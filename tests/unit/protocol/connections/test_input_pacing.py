@@ -1,7 +1,7 @@
 """Runs of records and control messages are spread over iterations, and stay in order."""
 
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
-from kvorum.protocol.background_scheduler import STEP_US
+from kvorum.protocol.background.scheduler import STEP_US
 from kvorum.protocol.connections.input_pacing import PACED_BATCH_BYTES_MIN
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import LENGTH_BYTES

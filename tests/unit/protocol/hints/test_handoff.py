@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.base.durations import HINT_CREDIT, UNRESPONSIVE_AFTER
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
-from kvorum.protocol.background_scheduler import RECORD_RECEIVED
+from kvorum.protocol.background.scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
 from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OVERDUE, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer

@@ -2,7 +2,7 @@
 
 from kvorum.model.cluster.member_status import INCARNATION_MAX, MemberState, MemberStatus
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
+from kvorum.protocol.peers.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPullResponse, TopologyPush
 from tests.support.fakes.membership import EPOCH, VERSION, OneMember, initial_belief, news_of
 

@@ -9,7 +9,7 @@ from kvorum.model.keyspace import BEYOND_DUE, KEY_DUE, SPACE_DUE
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import first_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.background_scheduler import RECORD_READ, RECORD_RECEIVED
+from kvorum.protocol.background.scheduler import RECORD_READ, RECORD_RECEIVED
 from kvorum.protocol.replicas.due_index import (
     CONFIRM,
     EXAMINE,

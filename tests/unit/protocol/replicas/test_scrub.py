@@ -10,7 +10,7 @@ from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
 from kvorum.model.records.record import first_record
-from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
+from kvorum.protocol.background.scheduler import STEP_UNITS_MAX
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, VERIFICATION_DELAY_MAX_US, Scrub
 from kvorum.storage.engine import EngineFailed, Rows
 from kvorum.storage.flush import drain

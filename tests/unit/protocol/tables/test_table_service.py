@@ -11,7 +11,7 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
-from kvorum.protocol.background_scheduler import BackgroundScheduler
+from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import Store

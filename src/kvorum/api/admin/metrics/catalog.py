@@ -24,7 +24,7 @@ from kvorum.features.load.sizing import FULL, Sizing
 from kvorum.model.cluster.machines import count_sharing_a_machine, machines_of
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.tables import is_internal
-from kvorum.protocol.background_share import FULL_SHARE
+from kvorum.protocol.background.share import FULL_SHARE
 from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.server.process import RunningNode

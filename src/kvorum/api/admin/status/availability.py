@@ -19,7 +19,7 @@ from kvorum.model.cluster.regions import entries_of, primary_region_of, region_n
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.actions import FIRST_VOTE, LEAD, MAJORITY, REPORTED, SYNC, VOTE, WRITE
+from kvorum.protocol.replicas.actions import FIRST_VOTE, LEAD, MAJORITY, REPORTED, SYNC, VOTE, WRITE
 from kvorum.wire.messages import StatusAnswer
 
 

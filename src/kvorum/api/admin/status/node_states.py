@@ -32,7 +32,7 @@ from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
-from kvorum.protocol.actions import READ, SYNC, WRITE
+from kvorum.protocol.replicas.actions import READ, SYNC, WRITE
 from kvorum.wire.messages import (
     LAG_UNKNOWN,
     UNEQUAL,

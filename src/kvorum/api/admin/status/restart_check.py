@@ -30,7 +30,7 @@ from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.protocol.actions import MAJORITY, READ_QUORUM, REPORTED
+from kvorum.protocol.replicas.actions import MAJORITY, READ_QUORUM, REPORTED
 from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 # The highest replication lag at which a restart counts as safe. After each restart the lag grows

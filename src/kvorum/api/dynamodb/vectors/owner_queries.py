@@ -20,7 +20,7 @@ from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.vectors.feature import VectorSearch
 from kvorum.api.dynamodb.vectors.requirements import NEEDS_NUMPY, SEARCH_TIMEOUTS
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.timers import Timer
 from kvorum.wire.messages.vectors import VectorQuery, VectorResponse
 from kvorum.wire.scan_result import decode_scan_result

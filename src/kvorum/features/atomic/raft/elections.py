@@ -27,9 +27,9 @@ from kvorum.features.atomic.raft.hung_disks import HungDisks
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role
 from kvorum.features.atomic.raft.terms import leader_of_term
-from kvorum.protocol.actions import CAMPAIGN, FIRST_VOTE
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import Condition
+from kvorum.protocol.replicas.actions import CAMPAIGN, FIRST_VOTE
 from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages.raft import RaftWakeUp, RequestVote, RequestVoteResponse
 

@@ -47,9 +47,9 @@ from kvorum.features.atomic.raft.terms import is_timed, leader_of_term, next_ter
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.wrong_leaf import WrongLeaf
-from kvorum.protocol.actions import LEAD, MAJORITY, REPORT, VOTE
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import Condition, Conditions
+from kvorum.protocol.replicas.actions import LEAD, MAJORITY, REPORT, VOTE
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.model.keyspace import KEY_DISK_PROBE
-from kvorum.protocol.actions import SYNC
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.actions import SYNC
 from kvorum.wire.messages.raft import DiskProbe, DiskProbeResponse
 
 VALID_INTERVALS: Final = 2  # A probe or a response counts for this many probe intervals.

@@ -65,7 +65,7 @@ from kvorum.features.atomic.raft.terms import leader_of_term
 from kvorum.model.binary import count_bits
 from kvorum.model.latency_estimator import HEDGE_MIN_US
 from kvorum.model.records.record import NO_PUT_ID
-from kvorum.protocol.durability_queue import AwaitsDisk
+from kvorum.protocol.disk.durability_queue import AwaitsDisk
 from kvorum.protocol.replicas.dead_ranges import DeadRun
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import ReplyHandler, pack_append_entries

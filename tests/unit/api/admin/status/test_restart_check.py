@@ -12,7 +12,7 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.cluster.topology import HomeChange, Topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.actions import VOTE
+from kvorum.protocol.replicas.actions import VOTE
 from kvorum.wire.messages import LAG_UNKNOWN, PeerStatus, RegionStatus, Restriction, StatusAnswer
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology

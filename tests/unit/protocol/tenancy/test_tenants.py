@@ -9,7 +9,7 @@ from kvorum.errors import OVERLOADED
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, AccessLevel
 from kvorum.protocol.requests.call_limit import INITIAL_LIMIT, CallLimit
-from kvorum.protocol.tenants import SHOWN_US
+from kvorum.protocol.tenancy.tenants import SHOWN_US
 from kvorum.wire.messages import ReachedLimit, Reject, Welcome
 from kvorum.wire.messages.activity import ActivityQuery
 from kvorum.wire.messages.changes import NOW, ChangesQuery, WaitQuery

@@ -6,7 +6,7 @@ from kvorum.model.merkle import leaf_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.inbound import InboundSession, InboundSessions
-from kvorum.protocol.prefetch_queues import FRAMES_AHEAD, GET_WAIT_US
+from kvorum.protocol.prefetch.queues import FRAMES_AHEAD, GET_WAIT_US
 from kvorum.protocol.requests.replica_handler import POSTPONED_READ_US
 from kvorum.wire import batch_client as batches
 from kvorum.wire.client_frames import REQUEST_NUMBER_OFFSET, get_frame, unpack_request_number

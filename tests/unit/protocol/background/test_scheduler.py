@@ -5,7 +5,7 @@ from itertools import count, repeat
 import pytest
 
 from kvorum.base.config import NodeConfig
-from kvorum.protocol.background_scheduler import (
+from kvorum.protocol.background.scheduler import (
     IDLE_STEP_UNITS_MAX,
     LONG_STEP_US,
     STEP_UNITS_MAX,
@@ -15,7 +15,7 @@ from kvorum.protocol.background_scheduler import (
     Task,
     take_steps,
 )
-from kvorum.protocol.background_share import BUSY_MAX, FULL_SHARE, INTERVAL_US, WINDOW_US
+from kvorum.protocol.background.share import BUSY_MAX, FULL_SHARE, INTERVAL_US, WINDOW_US
 from kvorum.protocol.environment import LATENCIES_KEPT, record_latency
 from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.wire.messages import Bottleneck

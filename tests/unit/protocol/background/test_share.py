@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.base.config import NodeConfig
-from kvorum.protocol.background_share import (
+from kvorum.protocol.background.share import (
     FULL_SHARE,
     Control,
     Interval,

@@ -15,9 +15,9 @@ from typing import Final
 
 from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
-from kvorum.protocol.disk_sharing import DiskSharing
+from kvorum.protocol.disk.sharing import DiskSharing
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.peers.features import PeerFeatures
 from kvorum.storage.space import FLUSH_SPACE_FACTOR, STEP_DIVISOR, SpaceLevel, SpaceMeter
 from kvorum.storage.store import Store
 from kvorum.wire.messages.disk_space import SpaceNotice

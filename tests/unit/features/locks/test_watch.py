@@ -4,8 +4,8 @@ import pytest
 
 from kvorum.base.durations import LONG_POLL
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
-from kvorum.features.ranges import watch
-from kvorum.features.ranges.watch import KeyWatches
+from kvorum.features.locks import watch
+from kvorum.features.locks.watch import KeyWatches
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from kvorum.wire.messages import ControlRefused

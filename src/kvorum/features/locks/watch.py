@@ -22,7 +22,7 @@ from typing import Final
 from kvorum.base.durations import LONG_POLL
 from kvorum.base.overrides import override
 from kvorum.errors import QuorumNotMet
-from kvorum.features.ranges.lock_line import LockLine
+from kvorum.features.locks.lock_line import LockLine
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.merkle import leaf_of
 from kvorum.protocol.core import Core

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import contain
-from kvorum.protocol.prefetch_plans import prefetch_batch, prefetch_request
+from kvorum.protocol.prefetch.plans import prefetch_batch, prefetch_request
 from kvorum.protocol.requests.replica_handler import POSTPONED_READ_US
 from kvorum.protocol.timers import Timer
 from kvorum.storage.prefetch import Wait

@@ -1,4 +1,4 @@
-"""Runs background work in short steps, within the share that ``background_share.py`` decides.
+"""Runs background work in short steps, within the share that ``share.py`` decides.
 
 Hinted handoff, anti-entropy, rebalancing, tombstone reaping, scrubbing, key listings, backups, and
 the cleanup of stale replicas and dropped tables are all *tasks*. A task states the size of its work
@@ -27,7 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from kvorum.protocol.background_share import (
+from kvorum.protocol.background.share import (
     FULL_SHARE,
     INTERVAL_US,
     WINDOW_US,

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.base.durations import QUERY_TIMEOUT
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peers.queries import NoResponse
 from kvorum.testing import Cluster
 from kvorum.wire.messages import (
     LocalRead,

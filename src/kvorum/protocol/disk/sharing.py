@@ -8,7 +8,7 @@ that is down keeps its share, because it will need the share when it returns.
 from kvorum.model.cluster.machines import has_same_host
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.peer_features import PeerFeatures
+from kvorum.protocol.peers.features import PeerFeatures
 from kvorum.storage.space import STEP_DIVISOR, DiskUsage, SpaceMeter
 from kvorum.wire.messages.disk_space import DiskUsageNotice
 

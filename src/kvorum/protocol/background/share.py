@@ -1,7 +1,7 @@
 """Decides which share of a node's time background work may use (Dynamo paper, section 6.5).
 
 This is a pure controller: each function takes the previous ``Control`` and new measurements, and
-returns the next ``Control``. ``background_scheduler.py`` takes the measurements and runs the work.
+returns the next ``Control``. ``scheduler.py`` takes the measurements and runs the work.
 Shares are in thousandths of the node's time, and times in microseconds.
 
 Beside requests, the share starts at its minimum and doubles ten times a second, for as long as the

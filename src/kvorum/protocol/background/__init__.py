@@ -1,0 +1,1 @@
+"""Runs background work, such as anti-entropy, without delaying requests much."""

@@ -1,0 +1,1 @@
+"""Keeps the users of a shared cluster from harming each other."""
