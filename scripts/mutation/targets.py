@@ -96,7 +96,7 @@ DELETION: Final = {
     "pruning backups": Area(
         ["backup/pruning/retention.py", "backup/pruning/thinning.py"],
         [
-            "unit/backup/test_retention*.py",
+            "unit/backup/pruning",
             "unit/backup/test_long_history.py",
             "unit/backup/test_continuous.py",
             "unit/cli/data/test_backup_folders.py",

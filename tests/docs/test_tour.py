@@ -7,6 +7,7 @@ A *full reference* has the form `wire/batch_client.py:Link.take_frames`, with a 
 
 import ast
 import re
+import tomllib
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
@@ -60,7 +61,7 @@ def broken_references(text: str) -> list[str]:
     return [
         f"{file}:{symbol}"
         for file, symbol in full_references(text)
-        if symbol not in symbols_in(file) | symbols_in(f"dynamodb/{file}")
+        if symbol not in symbols_in(file) | symbols_in(f"api/dynamodb/{file}")
     ]
 
 
@@ -126,12 +127,28 @@ def test_every_method_of_the_feature_interface_has_the_docstring_that_the_tour_p
 
 
 def test_architecture_page_lists_every_feature() -> None:
-    text = (INTERNALS / "architecture.md").read_text(encoding="utf-8")
+    text = (INTERNALS / "architecture.md").read_text(encoding="utf-8").partition("\n## Features")[2]
     listed = set(re.findall(r"^\| `(\w+)(?:/|\.py)` \|", text, re.M))
     packages = {path.parent.name for path in (SOURCE / "features").glob("*/__init__.py")}
     # A feature can also be a single module. Its name follows "kvorum.features.".
     registered = {feature.__module__.split(".")[2] for feature in FEATURES}
-    assert listed == packages | registered
+    of_dynamodb = {
+        path.relative_to(SOURCE / "api/dynamodb").parts[0].removesuffix(".py")
+        for path in (SOURCE / "api").rglob("*.py")
+        if "(Feature):" in path.read_text(encoding="utf-8")
+    }
+    assert listed == packages | registered | of_dynamodb
+
+
+def test_map_of_the_folders_is_complete_and_has_the_order_of_the_layers() -> None:
+    text = (INTERNALS / "architecture.md").read_text(encoding="utf-8").partition("\n## ")[0]
+    rows = [line.split("|")[1] for line in text.splitlines() if line.startswith("| `")]
+    listed = re.findall(r"`(\w+)(?:/|\.py)`", " ".join(rows))
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    layers = project["tool"]["importlinter"]["contracts"][0]["layers"]
+    layer_of = {name: -at for at, layer in enumerate(layers) for name in re.findall(r"\w+", layer)}
+    assert sorted(listed) == sorted(layer_of)
+    assert listed == sorted(listed, key=layer_of.get)
 
 
 @pytest.mark.parametrize("page", OVERVIEW_PAGES)

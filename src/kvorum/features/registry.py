@@ -2,6 +2,9 @@
 
 The server and the simulator pass this list to ``Node``. It is not in ``features/__init__.py``, so
 that one feature can be imported without importing all the others.
+
+The DynamoDB API is in a higher layer, so it appends its two features itself: ``NativePort`` and
+``VectorSearch`` (``api/dynamodb/native_port.py``).
 """
 
 from typing import Final
