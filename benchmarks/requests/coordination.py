@@ -140,7 +140,7 @@ class _ThreeNodes:
             )
         self.nodes = [_node(ring, member.id) for member in members]
         self.servers = {  # keyed by (sender, receiver)
-            (sender.me, node.me): BatchServer(node.replica, False)
+            (sender.me, node.me): BatchServer(node.replica_handler, False)
             for sender in self.nodes
             for node in self.nodes
         }

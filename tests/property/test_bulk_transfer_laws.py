@@ -32,9 +32,9 @@ def effects(records: list[bytes], unready: set[int], in_runs: bool, at_once: boo
     for partition in unready:
         node.partitions.synced[partition] = NOT_READY
     reader = ReplicaReader(
-        node, node.records, node.partitions, node.generations, node.background, {}
+        node, node.records, node.partitions, node.reap_generations, node.background, {}
     )
-    batch = RepairBatch(node, node.generations, {}, 2, in_runs)
+    batch = RepairBatch(node, node.reap_generations, {}, 2, in_runs)
     if at_once:
         cost = reader.add_sorted(batch, rows)
     else:

@@ -34,7 +34,7 @@ def write(records, model, keys, until):
 @lowered({"dead_range_records": 1, "dead_ranges_max": 3})
 def test_reads_return_exactly_the_live_records(steps):
     harness = OneNode(count=1, n=1, durable=False)
-    records, chunks = harness.node.records, harness.node.replica.chunks
+    records, chunks = harness.node.records, harness.node.replica_handler.chunks
     keys = [harness.key() + bytes([number]) for number in range(25)]
     model = dict.fromkeys(keys, DELETED)
     for ((first, count), until), ((low, length), reverse, wall, most) in steps:
@@ -53,7 +53,7 @@ def test_reads_return_exactly_the_live_records(steps):
 def test_scans_skip_only_confirmed_runs_that_no_write_has_revived(steps):
     """Each step writes, and then confirms or disputes the earlier reads, or leaves them open."""
     harness = OneNode(count=1, n=1, durable=False)
-    records, chunks = harness.node.records, harness.node.replica.chunks
+    records, chunks = harness.node.records, harness.node.replica_handler.chunks
     keys = [harness.key() + bytes([number]) for number in range(25)]
     model, proposed, confirmed = dict.fromkeys(keys, DELETED), [], []
     for ((first, count), until), ((low, length), reverse, wall, most), verdict in steps:
@@ -90,5 +90,7 @@ def test_search_for_one_record_reads_more_rows_the_more_tombstones_it_meets(
     write(harness.node.records, {}, keys[deleted:], PERMANENT)
     harness.store.buffer.is_cold = is_cold
     start, end = harness.key(), harness.key() + b"\xff"
-    chunk = harness.node.replica.chunks.read_live(DEFAULT_TABLE_ID, start, end, reverse, 5, 1)
+    chunk = harness.node.replica_handler.chunks.read_live(
+        DEFAULT_TABLE_ID, start, end, reverse, 5, 1
+    )
     assert chunk.dead_count + len(chunk.stored_records) == read

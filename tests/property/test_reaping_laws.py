@@ -72,7 +72,9 @@ class ReapingCluster:
         """Return the values that are live on some node although their tombstone was reaped."""
         resurrected: list[bytes] = []
         partition = self.nodes[1].ring.partition_of_engine_key(self.key)
-        drops = [harness.node.generations.dropped(partition) for harness in self.nodes.values()]
+        drops = [
+            harness.node.reap_generations.dropped(partition) for harness in self.nodes.values()
+        ]
         for harness in self.nodes.values():
             stored = harness.store.get(self.key)
             # Skip a store that was rolled back and has not heard from a peer yet, because no peer
@@ -164,14 +166,14 @@ class ReapingCluster:
                 harness.env.sent.append((sender, response))
             return
         copy, generation = rest
-        replica = harness.node.replica
+        replica = harness.node.replica_handler
         replica.begin()
         status = replica.on_put(self.key, copy, 0, generation)
         if status == LATER:
             self.pool.append(message)
             self.pass_time(30_000)  # A node waits before it retries a request.
         elif status == STALE_GENERATION:
-            generations = other.node.generations
+            generations = other.node.reap_generations
             reread, newer = generations.read_again(self.key, replica.payload, hinted=False)
             if reread:
                 self.pool.append(("record", sender, target, reread, newer))

@@ -319,7 +319,7 @@ class Tracer(Feature):
         """Trace a client's get or put frame, and respond to ``request`` with the trace."""
         if self._core.key_observers:
             report_frame(self._core, client, payload)
-        port = self._core.limits.admit(client, payload)
+        port = self._core.rate_limiter.admit(client, payload)
         if port is not None:
             self.start_trace(port, request, payload)
 

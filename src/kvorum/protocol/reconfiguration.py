@@ -98,7 +98,7 @@ class Reconfiguration:
             ]
         )
         core.membership.on_topology([member.id for member in others])
-        core.generations.on_topology()
+        core.reap_generations.on_topology()
         core.hints.on_topology(changed)
         core.anti_entropy.on_topology(core.ring.affected)
         core.anti_entropy.lag.on_topology()

@@ -88,7 +88,7 @@ class NodeDriver:
         env = self.env
         before = env.now
         env.read_clocks()
-        self.node.clocks.refresh()
+        self.node.peer_clocks.refresh()
         if env.now - before > self._gap_max_us:
             self.resumed_at, self.stall_us = env.now, env.now - before
 

@@ -20,8 +20,8 @@ class SimulationObserver:
     def watch(self, process: "Process") -> None:
         """Called for a new process before its node is constructed."""
 
-    def on_turn(self, process: "Process", overlay_before: int) -> None:
-        """Called after an event loop iteration; ``overlay_before`` is the earlier memtable size."""
+    def on_turn(self, process: "Process", buffered_before: int) -> None:
+        """Called after an event loop iteration, with the write buffer's size before it."""
 
     def on_put_received(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         """Called when a put arrives.

@@ -555,7 +555,7 @@ class WriteBuffer:
             if memtable is not None and (
                 memtable.has_drops or memtable.order.between(runs[0][0], end, 1)
             ):
-                rows, end = _overlay(rows, memtable, runs, end, limit)
+                rows, end = _merge_memtable(rows, memtable, runs, end, limit)
         size = 0
         for count, row in enumerate(rows, 1):
             size += len(row[1])
@@ -1013,7 +1013,7 @@ def _up_to(key: bytes, lo: bytes, hi: bytes, reverse: bool) -> tuple[bytes, byte
     return (key, hi) if reverse else (lo, key + b"\0")
 
 
-def _overlay(
+def _merge_memtable(
     rows: Rows, memtable: Memtable, runs: Ranges, end: bytes, limit: int
 ) -> tuple[Rows, bytes]:
     """Apply up to ``limit`` of a memtable's changes to the rows of some ranges before ``end``.

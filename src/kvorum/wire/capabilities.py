@@ -42,7 +42,7 @@ def is_supported_node(greeting: Hello | Welcome) -> bool:
     return has_fields and not greeting.software.startswith(too_old)
 
 
-def counts_machines(hello: Hello) -> bool:
+def spreads_puts_over_machines(hello: Hello) -> bool:
     """Return whether the node that sent a ``Hello`` requires its puts to reach several machines."""
     # Text as a code: release 0.5.0 began to do so, but its handshake has no flag for it.
     return not hello.software.startswith(("kvorum 0.4.", "kvorum 0.5.0.dev"))

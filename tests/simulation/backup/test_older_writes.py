@@ -88,7 +88,7 @@ def test_write_of_an_older_release_on_one_machine_keeps_the_backup_incomplete(
     assert is_complete_without_last_machine(world, tmp_path) == is_reconnected
 
 
-def test_node_with_an_undelivered_hint_is_not_vouched_for_after_an_upgrade():
+def test_node_with_an_undelivered_hint_is_not_cleared_after_an_upgrade():
     with pytest.MonkeyPatch.context() as patch:
         as_older_release(patch)
         world = started()
@@ -103,9 +103,9 @@ def test_node_with_an_undelivered_hint_is_not_vouched_for_after_an_upgrade():
     assert {node.me for node in nodes if not report[node.me]} == with_hints != set()
 
 
-def test_connection_from_an_older_release_withdraws_the_vouching(tmp_path, monkeypatch):
+def test_connection_from_an_older_release_withdraws_the_clearance(tmp_path, monkeypatch):
     world = started()
-    monkeypatch.setattr(older_writes, "counts_machines", lambda hello: hello.member != 1)
+    monkeypatch.setattr(older_writes, "spreads_puts_over_machines", lambda hello: hello.member != 1)
     restart(world, [1])
     assert not is_complete_without_last_machine(world, tmp_path)
 

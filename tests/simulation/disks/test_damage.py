@@ -625,7 +625,7 @@ def first_job(lab):
 
 def test_disputed_scan_leaves_no_range_that_later_scans_skip(lab, under_load):
     lab.damage(lab.leader, finish_jobs(lab, 40))
-    confirmed = lab.node(lab.leader).replica.chunks.confirmed_ranges
+    confirmed = lab.node(lab.leader).replica_handler.chunks.confirmed_ranges
     assert first_job(lab) == b"0020"
     assert confirmed.bounds() == []
     assert lab.refilled() == [lab.leader]
@@ -651,7 +651,7 @@ def test_responses_pass_a_scan_that_awaits_its_check(lab, under_load, monkeypatc
     process.defer(scrubs[0])
     lab.cluster.sleep(0.01)
     assert decode_scan_result(scanned[0].values[0].data).rows[0][0] == start + b"0020"
-    assert node.replica.chunks.confirmed_ranges.bounds() == []
+    assert node.replica_handler.chunks.confirmed_ranges.bounds() == []
 
 
 def test_waiting_verifications_of_one_leaf_share_a_scan(lab):

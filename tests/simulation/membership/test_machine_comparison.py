@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.backup.creation.machine_counting import Vouching
+from kvorum.backup.creation.older_writes import OlderWriteReports
 from kvorum.model.binary import count_bits
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.simulator.simulation import checker_of
@@ -44,7 +44,7 @@ def test_outage_of_one_machine_gives_no_wrong_result_and_stops_no_backup(cores, 
 
 
 def backups_count_nodes(patch):
-    patch.setattr(Vouching, "members", frozenset())
+    patch.setattr(OlderWriteReports, "cleared", frozenset())
 
 
 def reads_count_nodes(patch):

@@ -556,8 +556,8 @@ def ignores_the_request_limit(patch: Patch) -> None:
     patch.setattr(Requests, "is_full", lambda self, client: False)
 
 
-@caught_by("overlay bounds", seed=117)
-def ignores_the_overlay_limit(patch: Patch) -> None:
+@caught_by("write buffer bounds", seed=117)
+def ignores_the_write_buffer_limit(patch: Patch) -> None:
     def refusal(self: WriteBuffer) -> StorageError | None:
         log = self.log
         return self.failed or (log.failed or log.refused if log is not None else None)

@@ -137,7 +137,7 @@ def reports_its_versions_late(patch: Patch) -> None:
 
     def state(self: ReapRounds, raiser: int, request: ReapPrepare) -> None:
         def answer() -> None:
-            expired_by = self._core.clocks.expired_by
+            expired_by = self._core.peer_clocks.expired_by
             keys = [self._statement_of(key, True, expired_by) for key in request.keys]
             statement = ReapPrepareResponse(
                 request.partition, request.generation, request.epoch, keys
@@ -145,7 +145,7 @@ def reports_its_versions_late(patch: Patch) -> None:
             self._respond(raiser, statement)
 
         core = self._core
-        core.generations.enter(request.partition, request.generation, request.dropped)
+        core.reap_generations.enter(request.partition, request.generation, request.dropped)
         core.timers.at(core.env.now + 1_000_000, answer)
 
     patch.setattr(ReapRounds, "_prepare", state)
@@ -261,7 +261,7 @@ def late_statement(stage: Stage) -> None:
     assert values(stage, "A")["b"] == ["1"]
     partition = stage.world.ring.partition_of_engine_key(stage._engine_key("A"))
     late = stage.world.process(2)
-    while not late.node.generations.known(partition):
+    while not late.node.reap_generations.known(partition):
         stage.play("pass 1ms")
     stage.play("cut b > c", "put b A=2", "pass 9ms", "get a A as seen", "pass 9ms")
     stage.play("delete a A with seen", "pass 9ms")

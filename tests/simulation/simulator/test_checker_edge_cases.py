@@ -134,7 +134,7 @@ def test_checker_tolerates_record_loss_on_an_in_memory_node_after_hint_eviction(
     """A volatile owner loses all data when it restarts, which may happen before the eviction."""
     stage, key, fallback, original_hint = remove_tombstone_everywhere(reaped=False)
     hint = Hint(2, 0, 0, original_hint.owners, original_hint.copy)
-    fallback.node.eviction.queried_at = fallback.steady()
+    fallback.node.hint_eviction.queried_at = fallback.steady()
     for owner in stage.world.ring.owners_of_engine_key(key):
         process = stage.world.process(owner)
         process.machine.volatile = True

@@ -177,7 +177,7 @@ def test_each_fault_is_injected_and_violates_no_invariant(kind: str) -> None:
         1_500 * MILLISECOND, kind, 2, 3, 500 * MILLISECOND, amount.get(kind, 2), dice=9
     )
     members = 4 if kind in ("ring_of_paths", "leave") else 3
-    # The overlay is small, because an engine can only be damaged if records were flushed to it.
+    # The write buffer is small, because only records that were flushed can be damaged.
     result = run_plan(small_plan(members=members, faults=(fault,), freeze_bytes=200))
     assert result.failures == []
     steps = {"join": 1, "leave": 1} if kind == "replace_all" else {}

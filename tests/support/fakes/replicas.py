@@ -152,21 +152,21 @@ class OneReplica:
         core = core_on(store, self.environment)
         core.clock = HybridClock(0, 60_000_000)
         core.clock.extend_lease(1 << 62)
-        core.clocks = PeerClocks(self.environment, 60_000_000, core.ring)
+        core.peer_clocks = PeerClocks(self.environment, 60_000_000, core.ring)
         core.background = BackgroundScheduler(core)
         partitions = core.partitions = Partitions(core)
         catch_up = core.catch_up = CatchUp(core, partitions, b"")
-        records = core.records = RecordStore(core, catch_up, core.clocks)
+        records = core.records = RecordStore(core, catch_up, core.peer_clocks)
         generations = ReapGenerations(core, partitions, records, lambda *stale: None)
-        core.generations = generations
-        core.version_writer = self.minter = self.minting(core, records, catch_up, core.clocks)
+        core.reap_generations = generations
+        core.version_writer = self.minter = self.minting(core, records, catch_up, core.peer_clocks)
         core.merger = self.merger = Merger(core, records, generations, self.minter)
         core.hints = Hints(core, records, self.minter, lambda: None)
         conditions = Conditions(partitions.forbidden, partitions.bitmap, str)
         self.replica = ReplicaHandler(
             core, records, partitions, generations, self.merger, core.hints, conditions
         )
-        core.replica = self.replica
+        core.replica_handler = self.replica
 
     @property
     def copy(self) -> bytes | None:

@@ -75,7 +75,7 @@ class Cluster:
         assert not isinstance(welcome, Reject), welcome
         assert one.node.handshakes.on_welcome(there, welcome, one.env.now) is None
         for large in (False, True):
-            self._servers[(here, there, large)] = BatchServer(other.node.replica, large)
+            self._servers[(here, there, large)] = BatchServer(other.node.replica_handler, large)
             self._link(here, there, large).open(one.env.now)
         one.env.unreachable.pop(there, None)
         one.node.on_data_open(there)

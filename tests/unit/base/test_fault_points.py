@@ -91,13 +91,13 @@ def test_injected_fault_makes_a_replica_defer_a_put_without_storing_it() -> None
     sender = OneNode(me=2).connect()
     sender.put()
     (entry,) = sender.asked(1)
-    harness.node.replica.begin()
-    assert harness.node.replica.on_put(entry.key, entry.body, 1, 0) == LATER
+    harness.node.replica_handler.begin()
+    assert harness.node.replica_handler.on_put(entry.key, entry.body, 1, 0) == LATER
     assert harness.store.get(entry.key) is None
     assert harness.env.counters.replica_refusals == 0, "asked again, so not refused"
     harness.env.faults = NO_FAULTS
-    harness.node.replica.begin()
-    assert harness.node.replica.on_put(entry.key, entry.body, 1, 0) == OK
+    harness.node.replica_handler.begin()
+    assert harness.node.replica_handler.on_put(entry.key, entry.body, 1, 0) == OK
 
 
 def test_injected_crash_happens_between_the_local_write_and_replication() -> None:

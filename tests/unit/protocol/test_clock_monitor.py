@@ -74,8 +74,8 @@ def test_ttl_counts_from_the_later_clock_if_the_clocks_are_evenly_split(
 def test_ttl_is_not_shortened_because_a_single_peer_has_a_slow_clock() -> None:
     """Otherwise the value would expire as soon as the peer's clock is corrected."""
     harness = OneNode().connect(2)
-    harness.node.clocks.on_response(2, harness.env.now, harness.env.wall - HOUR)
-    assert harness.node.clocks.ours_is_skewed
+    harness.node.peer_clocks.on_response(2, harness.env.now, harness.env.wall - HOUR)
+    assert harness.node.peer_clocks.ours_is_skewed
     harness.put(ttl=HOUR // 60, w=1, durability=0)
     (encoded,) = split_values(record_of(harness.store.get(harness.key()) or b""))
     assert Value(encoded).expiry == harness.env.wall + HOUR // 60

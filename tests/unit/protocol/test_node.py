@@ -36,10 +36,10 @@ def test_client_frame_of_unknown_kind_is_rejected() -> None:
 
 def test_clock_offset_of_peer_is_forgotten_on_disconnect() -> None:
     harness = OneNode().connect()
-    harness.node.clocks.on_response(2, harness.env.now, harness.env.wall + 50)
-    assert harness.node.clocks.offsets == {2: 50}
+    harness.node.peer_clocks.on_response(2, harness.env.now, harness.env.wall + 50)
+    assert harness.node.peer_clocks.offsets == {2: 50}
     harness.disconnect(2)
-    assert harness.node.clocks.offsets == {}
+    assert harness.node.peer_clocks.offsets == {}
     assert harness.env.counters.peer_losses == 1
 
 
@@ -134,7 +134,7 @@ def test_sweep_stays_for_a_forwarded_request() -> None:
 
 def test_local_clock_is_trusted_again_after_the_disagreeing_peer_disconnects() -> None:
     harness = OneNode()
-    clocks = harness.node.clocks
+    clocks = harness.node.peer_clocks
     clocks.on_response(2, harness.env.now, harness.env.wall + 60_000_000)
     assert clocks.ours_is_skewed
     harness.node.on_data_closed(2)

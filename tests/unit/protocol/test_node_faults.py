@@ -52,7 +52,7 @@ def with_lww_table() -> tuple[OneNode, bytes]:
     """Return a node that knows its peers' clocks, and the id of a last-write-wins table."""
     harness = OneNode()
     for member in (2, 3):
-        harness.node.clocks.on_response(member, harness.env.now, harness.env.wall)
+        harness.node.peer_clocks.on_response(member, harness.env.now, harness.env.wall)
     table_id = harness.create("newest", resolution="lww", durability="none", w=1)
     harness.sync()
     harness.advance(2 * SECOND)
@@ -67,7 +67,7 @@ def test_last_write_wins_puts_are_refused_until_a_clock_jump_is_corrected(step: 
     harness.put(table=table)
     harness.client.stored()
     harness.env.wall += step
-    harness.node.clocks.on_response(2, harness.env.now, harness.env.wall - step)
+    harness.node.peer_clocks.on_response(2, harness.env.now, harness.env.wall - step)
     harness.put(b"bob", table=table)
     refusal = harness.client.refused()
     assert refusal.code == OVERLOADED

@@ -155,7 +155,7 @@ def test_metrics_treat_increments_as_puts_and_conflicts_as_non_failures() -> Non
         ("delete", "ok"): 1,
     }
     cluster.advance(11_000_000)
-    samples = harness.node.samples.after(0)
+    samples = harness.node.request_history.after(0)
     assert (sum(sample.puts for sample in samples), sum(sample.failed for sample in samples)) == (
         1,
         0,

@@ -265,7 +265,7 @@ def test_nodes_with_new_disks_can_declare_the_other_region_lost() -> None:
 
 def test_clock_skew_is_measured_only_within_the_local_region() -> None:
     harness = OneNode(topology=TWO_REGIONS)
-    clocks = harness.node.clocks
+    clocks = harness.node.peer_clocks
     hour = 3_600_000_000
     for member in (*LOCAL_PEERS, *REMOTE_PEERS):
         clocks.on_response(

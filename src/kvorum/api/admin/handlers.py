@@ -190,7 +190,7 @@ class Api:
     @property
     def cluster_time_us(self) -> int:
         """The Unix time by which this node decides whether a value has expired."""
-        return self._node.driver.node.clocks.wall
+        return self._node.driver.node.peer_clocks.wall
 
     def resolution_of(self, table: str) -> Resolution:
         """Return a table's conflict resolution, or ``SIBLINGS`` if the table does not exist."""

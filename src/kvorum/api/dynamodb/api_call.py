@@ -65,13 +65,13 @@ class ApiCall(NodeCall):
     def begin(self, steps: Steps[bytes] | None = None) -> None:
         """Start the operation, or ``steps``, which prepare the call and then run the operation."""
         self._steps = self._operation(self) if steps is None else steps
-        if self.node.clocks.is_waiting:
+        if self.node.peer_clocks.is_waiting:
             self._steps = self._after_clock_check(self._steps)
         self._run_next_step()
 
     def _after_clock_check(self, steps: Steps[bytes]) -> Steps[bytes]:
         """Wait until the node knows the time, with which calls date their locks and tokens."""
-        while self.node.clocks.is_waiting:
+        while self.node.peer_clocks.is_waiting:
             yield from self.pause(CLOCK_POLL_SECONDS)
         return (yield from steps)
 
@@ -137,7 +137,7 @@ class ApiCall(NodeCall):
         if not isinstance(failure, RateLimited) or not self.client.operation_name():
             return failure
         table = self.api.catalog.cached(table_name or self._last_table)
-        if table is None or table.id not in self.node.limits.limited_tables:
+        if table is None or table.id not in self.node.rate_limiter.limited_tables:
             return failure
         return throttled(table.record, self.client.region(), self._last_level != AccessLevel.READ)
 

@@ -174,14 +174,14 @@ class NodeCall(ClientChannel):
     def charge(self, records: int, size: int = 0) -> None:
         """Count records and bytes that were read or written against the caller's limit on work."""
         if self._has_work_limit and self.is_rate_limited and self.caller is not None:
-            self.node.limits.count_work(self.caller.user, records, size)
+            self.node.rate_limiter.count_work(self.caller.user, records, size)
 
     @property
     def is_in_debt(self) -> bool:
         """Whether the caller has exceeded its limit on work, so that a page should end."""
         if not self._has_work_limit or self.caller is None:
             return False
-        return self.node.limits.wait_us(self.caller.user, WORK) > 0
+        return self.node.rate_limiter.wait_us(self.caller.user, WORK) > 0
 
     @override
     def continues_call(self, payload: bytes) -> bool:

@@ -146,7 +146,7 @@ def current_items(call: ApiCall, parts: list[Part]) -> Steps[list[bytes | None]]
     values: list[bytes | None] = []
     for part in parts:
         stored = node.records.get(node.requests.locator.engine_key(part.table.id, *part.key))
-        if not stored or expires_by(record_of(stored), node.clocks.wall):
+        if not stored or expires_by(record_of(stored), node.peer_clocks.wall):
             values.append(None)
         else:
             values.append(value_in(stored))

@@ -30,6 +30,7 @@ them complete for atomic tables if that region was the primary.
 """
 
 from collections.abc import Iterator
+from itertools import product
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -90,7 +91,7 @@ def observe(base: Base, poll: Poll, previous: Poll | None = None) -> None:
             base.machines = base.machines or MachineHistory()
             base.machines.on_topology(topology, machines)
     if base.machines is not None:
-        base.machines.on_poll(topology, poll.vouched)
+        base.machines.on_poll(topology, poll.cleared)
     base.started_after.update(each for each in poll.started_after if each[0] >= base.next_member)
     quorums = list(poll.lowest_w.items())
     if previous is None:
@@ -136,6 +137,25 @@ class _Replicas(NamedTuple):
     voters: set[int]  # The members of the Raft group. Empty outside the primary region.
 
 
+class _Absences(NamedTuple):
+    """The members whose writes may be missing at a poll."""
+
+    missing: dict[int, GapCause]  # Their logs are not complete.
+    unread: dict[int, set[int]]  # The partitions that the base has not read from each.
+    undrained: dict[int, set[int]]  # The partitions whose Raft logs each has not applied.
+
+    def lacking(self, partition: int) -> set[int]:
+        return self.missing.keys() | _members_with(partition, self.unread)
+
+
+class _Shortfall(NamedTuple):
+    """A write quorum of one partition that may lie entirely among absent members."""
+
+    partition: int
+    quorum: int
+    absent: set[int]
+
+
 class Coverage:
     """Judges restore points by the bases that are still in use."""
 
@@ -176,67 +196,21 @@ class Coverage:
         return replace(gaps[0], complete_tables=tuple(sorted(complete)))
 
     def _judge_poll(self, base: Base, poll: Poll) -> Verdict:
-        missing = _missing_members(base, poll)
-        undrained = {
-            member: {
-                partition
-                for partition in (*answer.undrained, *answer.behind)
-                if not rules.is_drained(answer, partition)
-            }
-            for member, answer in poll.answers.items()
-            if answer.undrained or answer.behind
-        }
-        if not (missing or base.unread or undrained):
+        absences = _absences_at(base, poll)
+        if not any(absences):
             return Verdict(base.id)
-        unread = {member: set(partitions) for member, partitions in base.unread.items()}
         quorums = _write_quorums(base, poll)
-        distinct = set(quorums.values())
-        failed: set[int] = set()
-        # A missing node may be the only one that knows the settings of some table.
-        blamed: set[int] = set(missing) if poll.lacks_settings or not quorums else set()
-        short: set[int] = set()
         machines = base.machines or MachineHistory()
-        # The history may already include later polls, so it decides only for removed members.
-        removed = set(machines.vouched).difference(member.id for member in poll.topology.members)
-        vouched = poll.vouched | removed
-        for replicas in self._replicas(base, poll.topology):
-            number = replicas.partition
-            lacking = missing.keys() | {each for each in unread if number in unread[each]}
-            for quorum in distinct:
-                if quorum == MAJORITY:
-                    unapplied = {each for each in undrained if number in undrained[each]}
-                    absent = replicas.voters & (lacking | unapplied)
-                    size = replicas.owners // 2 + 1
-                    if len(absent) >= size and _owners_suffice(poll, number, lacking | unapplied):
-                        absent &= lacking
-                    is_covered = rules.has_quorum(machines.most_owners_among(absent), size)
-                else:
-                    absent, size = replicas.holders & lacking, min(quorum, replicas.owners)
-                    spanned = min(size, machines.fewest.get(replicas.region, 0))
-                    is_covered = rules.has_quorum(len(absent), size) or (
-                        absent <= vouched and rules.has_quorum(machines.count(absent), spanned)
-                    )
-                if not is_covered:
-                    failed.add(quorum)
-                    blamed |= absent
-                    short.add(number)
-        if not blamed:
-            return Verdict(base.id)
-        causes = (
-            dict.fromkeys(undrained, GapCause.UNDRAINED)
-            | dict.fromkeys(unread, GapCause.NOT_IN_BASE)
-            | missing
-        )
-        known = [base.members[member] for member in blamed if member in base.members]
-        has_regions = len({region for _, region in base.members.values()}) > 1
-        return Verdict(
-            base.id,
-            min([causes[member] for member in blamed], key=list(GapCause).index),
-            tuple(sorted(name for name, _ in known)),
-            tuple(sorted({region_name(region) for _, region in known if has_regions})),
-            len(short) or poll.topology.ring_size,
-            tuple(sorted(table for table, quorum in quorums.items() if quorum not in failed)),
-        )
+        cleared = machines.cleared_at(poll.topology, poll.cleared)
+        shortfalls = []
+        for replicas, quorum in product(self._replicas(base, poll.topology), set(quorums.values())):
+            if quorum == MAJORITY:
+                absent = _lacking_voters(replicas, absences, machines, poll)
+            else:
+                absent = _lacking_holders(replicas, absences, machines, quorum, cleared)
+            if absent is not None:
+                shortfalls.append(_Shortfall(replicas.partition, quorum, absent))
+        return _verdict(base, poll, absences, quorums, shortfalls)
 
     def _replicas(self, base: Base, topology: Topology) -> Iterator[_Replicas]:
         primary = primary_region_of(topology.members, topology.voters)
@@ -262,6 +236,72 @@ class Coverage:
             owners = base.fewest_owners.get(region, 1)
             for number in range(topology.ring_size):
                 yield _Replicas(number, region, owners, members, voters)
+
+
+def _absences_at(base: Base, poll: Poll) -> _Absences:
+    unread = {member: set(partitions) for member, partitions in base.unread.items()}
+    undrained = {
+        member: {partition for partition in pending if not rules.is_drained(answer, partition)}
+        for member, answer in poll.answers.items()
+        if (pending := (*answer.undrained, *answer.behind))
+    }
+    return _Absences(_missing_members(base, poll), unread, undrained)
+
+
+def _members_with(partition: int, partitions_of: dict[int, set[int]]) -> set[int]:
+    return {member for member, partitions in partitions_of.items() if partition in partitions}
+
+
+def _lacking_voters(
+    replicas: _Replicas, absences: _Absences, machines: MachineHistory, poll: Poll
+) -> set[int] | None:
+    """Return the absent members if they may be the only ones with an atomic write."""
+    lacking = absences.lacking(replicas.partition)
+    unusable = lacking | _members_with(replicas.partition, absences.undrained)
+    absent, size = replicas.voters & unusable, replicas.owners // 2 + 1
+    if len(absent) >= size and _owners_suffice(poll, replicas.partition, unusable):
+        absent &= lacking
+    return None if rules.has_quorum(machines.most_owners_among(absent), size) else absent
+
+
+def _lacking_holders(
+    replicas: _Replicas, absences: _Absences, machines: MachineHistory, w: int, cleared: set[int]
+) -> set[int] | None:
+    """Return the absent members if they may be the only ones with a write that ``w`` nodes have."""
+    absent, size = replicas.holders & absences.lacking(replicas.partition), min(w, replicas.owners)
+    spanned = min(size, machines.fewest.get(replicas.region, 0))
+    is_covered = rules.has_quorum(len(absent), size) or (
+        absent <= cleared and rules.has_quorum(machines.count(absent), spanned)
+    )
+    return None if is_covered else absent
+
+
+def _verdict(
+    base: Base, poll: Poll, absences: _Absences, quorums: dict[bytes, int], short: list[_Shortfall]
+) -> Verdict:
+    """Name the cause of a gap, the members that it is due to, and the tables that it spares."""
+    blamed = {member for each in short for member in each.absent}
+    if poll.lacks_settings or not quorums:
+        # A missing node may be the only one that knows the settings of some table.
+        blamed.update(absences.missing)
+    if not blamed:
+        return Verdict(base.id)
+    causes = (
+        dict.fromkeys(absences.undrained, GapCause.UNDRAINED)
+        | dict.fromkeys(absences.unread, GapCause.NOT_IN_BASE)
+        | absences.missing
+    )
+    failed = {each.quorum for each in short}
+    known = [base.members[member] for member in blamed if member in base.members]
+    has_regions = len({region for _, region in base.members.values()}) > 1
+    return Verdict(
+        base.id,
+        min([causes[member] for member in blamed], key=list(GapCause).index),
+        tuple(sorted(name for name, _ in known)),
+        tuple(sorted({region_name(region) for _, region in known if has_regions})),
+        len({each.partition for each in short}) or poll.topology.ring_size,
+        tuple(sorted(table for table, quorum in quorums.items() if quorum not in failed)),
+    )
 
 
 def _owners_suffice(poll: Poll, partition: int, unusable: set[int]) -> bool:

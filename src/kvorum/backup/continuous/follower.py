@@ -17,7 +17,7 @@ from kvorum.backup.continuous.logged_catalog import LoggedCatalog
 from kvorum.backup.continuous.newcomers import Newcomers
 from kvorum.backup.continuous.node_requests import cause_of, reconnect_now, request_to
 from kvorum.backup.continuous.periods import GapCause, microseconds_of
-from kvorum.backup.creation.machine_counting import Vouching
+from kvorum.backup.creation.older_writes import OlderWriteReports
 from kvorum.backup.repository import Clock
 from kvorum.client.ops.control_requests import ControlRequest, make_topology_request
 from kvorum.client.sync_client import Client
@@ -62,7 +62,7 @@ class Poll(NamedTuple):
     started_after: tuple[tuple[int, int], ...] = ()  # See ``Base``.
     # The responses of all members, including those whose logs could not be fetched.
     responses: tuple[tuple[int, LogAnswer], ...] = ()
-    vouched: frozenset[int] = frozenset()  # See ``creation/machine_counting.py``.
+    cleared: frozenset[int] = frozenset()  # See ``creation/older_writes.py``.
 
 
 # All batches of a poll, then the poll itself, then the batches of the next poll, and so on.
@@ -353,10 +353,10 @@ class LogFollower:
         if self._with_catalog:
             self._resumed_catalog = None
         # The previous poll counts too, so that the logs have the writes which a node handed over
-        # before it was vouched for.
-        vouching = Vouching()
+        # before it was cleared.
+        older_writes = OlderWriteReports()
         for _, response in (*self._last_responses, *poll.responses):
-            vouching.add(response.counts_machines)
+            older_writes.add(response.has_no_older_writes)
         self._last_responses = poll.responses
         return Poll(
             poll.number,
@@ -374,5 +374,5 @@ class LogFollower:
             self._newcomers.starting(self.next_number),
             tuple(self._newcomers.started_after.items()),
             tuple(poll.responses),
-            vouching.members,
+            older_writes.cleared,
         )

@@ -21,7 +21,8 @@ class MachineHistory(msgspec.Struct):
     fewest: dict[str, int] = {}
     # The members that have shared their machine with another owner of one of their partitions.
     crowded: list[int] = []
-    vouched: list[int] = []  # The members that were vouched for when they were last polled.
+    # The members that had no older writes when they were last polled.
+    cleared: list[int] = msgspec.field(default_factory=list, name="vouched")
 
     def on_topology(self, topology: Topology, machines: FailureDomains) -> None:
         self.machine_of |= machines.by_member
@@ -36,9 +37,12 @@ class MachineHistory(msgspec.Struct):
                     crowded.update(one for one in owners if places.count(machines.of(one)) > 1)
         self.crowded = sorted(crowded)
 
-    def on_poll(self, topology: Topology, vouched: frozenset[int]) -> None:
-        removed = set(self.vouched).difference(member.id for member in topology.members)
-        self.vouched = sorted(removed | vouched)
+    def on_poll(self, topology: Topology, cleared: frozenset[int]) -> None:
+        self.cleared = sorted(self.cleared_at(topology, cleared))
+
+    def cleared_at(self, topology: Topology, cleared: frozenset[int]) -> set[int]:
+        """The history may already include later polls, so it decides only for removed members."""
+        return set(self.cleared).difference(member.id for member in topology.members) | cleared
 
     def count(self, members: Collection[int]) -> int:
         return len({self.machine_of.get(member, member) for member in members})

@@ -3,7 +3,7 @@
 A write was acknowledged by ``w`` nodes of one region. These can be owners, fallback nodes, or nodes
 that were owners before the partition moved. A backup therefore has every acknowledged write if, in
 every region, fewer than ``w`` of all these nodes remain unread. The nodes of one machine count
-only once, as they did for the write (``machine_counting.py``).
+only once, as they did for the write (``older_writes.py``).
 """
 
 import zlib
@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvorum.backup.creation.catalog import Catalog
-from kvorum.backup.creation.machine_counting import Vouching
+from kvorum.backup.creation.older_writes import OlderWriteReports
 from kvorum.base.retry import ProgressTimeout, Retry
 from kvorum.client.ops.control_requests import (
     ControlRequest,
@@ -44,7 +44,7 @@ class Survey:
     entries: dict[str, PartitionEntry]  # The partition's nodes in each region.
     machines: FailureDomains
     min_w: int = 1
-    vouched: frozenset[int] = frozenset()
+    cleared: frozenset[int] = frozenset()
     # The packed hashes of all leaves, for each current or former owner that has responded.
     hashes: dict[int, bytes] = field(default_factory=dict)
     caught_up: set[int] = field(default_factory=set)
@@ -67,7 +67,7 @@ class Survey:
         if len(members) < min(self.min_w, len(entry.owners)):
             return False
         needed = min(self.min_w, self.machines.spanned_by(entry.owners, entry.others))
-        return self.machines.count(members) >= needed or not members <= self.vouched
+        return self.machines.count(members) >= needed or not members <= self.cleared
 
     def unread(self, records_read: set[int], hints_read: set[int]) -> set[int]:
         """Return the members of all regions that may have a write that was not read."""
@@ -119,7 +119,7 @@ class Surveyor:
         self._machines = FailureDomains(())
         # It lasts for the whole backup, because a node may hand over its older writes only after
         # the other nodes' records were read.
-        self._vouching = Vouching()
+        self._older_writes = OlderWriteReports()
 
     @property
     def region(self) -> str:
@@ -186,10 +186,10 @@ class Surveyor:
                         wanted.setdefault(member, []).append(partition)
         for member, response in self._query(wanted, wanted.keys() - self.catalog.members).items():
             self._add_response(surveys, member, response)
-            self._vouching.add(response.counts_machines)
-        min_w, vouched = self.catalog.min_w, self._vouching.members
+            self._older_writes.add(response.has_no_older_writes)
+        min_w, cleared = self.catalog.min_w, self._older_writes.cleared
         for survey in surveys.values():
-            survey.min_w, survey.vouched = min_w, vouched
+            survey.min_w, survey.cleared = min_w, cleared
         return surveys
 
     def _add_response(

@@ -122,7 +122,7 @@ class ChangeReader:
         return log.is_voting and log.applied_index == log.last_index
 
     def _has_joined_recently(self, log: RaftLog) -> bool:
-        return log.history.joined_at > self._core.clocks.wall - RETENTION_US.value
+        return log.history.joined_at > self._core.peer_clocks.wall - RETENTION_US.value
 
     def _read_log(self, read: _Read, log: RaftLog | None, index: int) -> int:
         """Add one log's changes after ``index`` to the response, and return the new index."""

@@ -111,7 +111,7 @@ class EntryRepair:
             return b""
         log.index_by_put_id = {put: at for put, at in log.index_by_put_id.items() if at != index}
         following = log.entry_at(index + 1) if index < log.last_index else b""
-        time = term_and_time(following)[1] if following else self._core.clocks.wall
+        time = term_and_time(following)[1] if following else self._core.peer_clocks.wall
         is_first = extent.is_from_start and extent.horizons[OTHER_TABLES][0] == index - 1
         return encode_entry(log.compacted_term, time, FIRST_ENTRY_ID if is_first else NO_PUT_ID)
 

@@ -94,7 +94,7 @@ class AtomicTables(Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._replica = core.replica
+        self._replica = core.replica_handler
         self._ring = core.ring
         self.requests = AtomicRequests(core)
         self.groups = self.requests.groups
@@ -201,7 +201,7 @@ class AtomicTables(Feature):
     def on_damaged_start(self) -> None:
         for log in map(self.groups.open, self.groups.partitions):
             if not (log.is_readable or self._core.store.buffer.engine.away):
-                log.discard_unreadable(self._core.clocks.latest_wall)
+                log.discard_unreadable(self._core.peer_clocks.latest_wall)
 
     @override
     def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:

@@ -189,7 +189,7 @@ class HistoryTransfers(Task):
         log = transfer.log
         transfer.is_in_round = False
         missing = self.missing_sources(log)
-        has_expired = log.history.joined_at < self._core.clocks.wall - RETENTION_US.value
+        has_expired = log.history.joined_at < self._core.peer_clocks.wall - RETENTION_US.value
         if not missing or any(transfer.exhausted.values()) or has_expired:
             log.complete_history()
         else:

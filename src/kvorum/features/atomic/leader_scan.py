@@ -75,7 +75,7 @@ def scan_on_leader(
     # Read a few more records than wanted, because each unapplied entry may delete one.
     most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
     first_scan = len(core.store.buffer.read_scans)
-    chunks, wall = core.replica.chunks, core.clocks.wall
+    chunks, wall = core.replica_handler.chunks, core.peer_clocks.wall
     if leader.has_second_reader:
         chunk = chunks.read_for_check(table_id, start, end, reverse != 0, wall, most)
     else:

@@ -180,7 +180,7 @@ class OccupancyQueries:
         for partition in partitions:
             if reads_left:
                 start, end = core.ring.partition_range(partition)
-                chunk = core.replica.chunks.read_table(table_id, start, end)
+                chunk = core.replica_handler.chunks.read_table(table_id, start, end)
                 records = chunk.stored_records.values()
                 if not any(is_alive(record_of(stored)) for stored in records):
                     reads_left -= 1

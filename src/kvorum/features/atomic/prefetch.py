@@ -38,7 +38,7 @@ def prefetch_scan(core: Core, groups: RaftGroups, payload: bytes, wait: Wait) ->
     elif may_lead(groups, key):
         partition = core.ring.partition_of_engine_key(key)
         end = min(end, core.ring.partition_range(partition)[1])
-        leader, chunks = groups.leaders.get(partition), core.replica.chunks
+        leader, chunks = groups.leaders.get(partition), core.replica_handler.chunks
         is_checked = leader is None or leader.has_second_reader
         skipped = chunks.confirmed_ranges if is_checked else chunks.dead_ranges
         _prefetch_outside(core, skipped, table_id, start, end, r != 0, wait)
@@ -48,7 +48,9 @@ def prefetch_live(
     core: Core, table_id: bytes, start: bytes, end: bytes, reverse: bool, wait: Wait
 ) -> None:
     """Prefetch the first chunk that ``ChunkReader.read_live`` reads."""
-    _prefetch_outside(core, core.replica.chunks.dead_ranges, table_id, start, end, reverse, wait)
+    _prefetch_outside(
+        core, core.replica_handler.chunks.dead_ranges, table_id, start, end, reverse, wait
+    )
 
 
 def _prefetch_outside(
@@ -61,11 +63,11 @@ def _prefetch_outside(
     wait: Wait,
 ) -> None:
     is_one_key = reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]
-    start, end = skipped.skip(table_id, start, end, reverse, core.clocks.wall)
+    start, end = skipped.skip(table_id, start, end, reverse, core.peer_clocks.wall)
     if is_one_key:
-        core.replica.chunks.prefetch(start, end, reverse, wait)
+        core.replica_handler.chunks.prefetch(start, end, reverse, wait)
     else:
-        core.replica.chunks.prefetch_table(table_id, start, end, wait)
+        core.replica_handler.chunks.prefetch_table(table_id, start, end, wait)
 
 
 def prefetch_replay(

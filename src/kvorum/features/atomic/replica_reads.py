@@ -290,7 +290,7 @@ class ReplicaReads:
         core = self._core
         end = self._end_of(start, end)
         # With the time 0, only tombstones are skipped, so a wrong clock cannot hide a value.
-        chunk = core.replica.chunks.read_live(table_id, start, end, False, 0, ROWS_MAX)
+        chunk = core.replica_handler.chunks.read_live(table_id, start, end, False, 0, ROWS_MAX)
         self._scanned_rows += len(chunk.stored_records) + chunk.dead_count
         if chunk.damaged:
             return None

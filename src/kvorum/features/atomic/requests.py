@@ -484,7 +484,7 @@ class AtomicRequests(TableKind):
         put = request.put
         request.refusal, record = None, b""
         try:
-            if self._core.clocks.is_waiting:
+            if self._core.peer_clocks.is_waiting:
                 raise NotWritten(OVERLOADED, WAITING_FOR_CLOCKS)
             if request.payload[0] == GET and frame_flags(request.payload) & LEADER_SCAN:
                 request.record, check, dead_runs = self._scan(request, leader)
@@ -691,7 +691,7 @@ class AtomicRequests(TableKind):
         Clients see the delete only after it is committed.
         """
         record = self._newest_record(key, leader)
-        if record and expires_by(record, self._core.clocks.wall):
+        if record and expires_by(record, self._core.peer_clocks.wall):
             log_index = leader.log.last_index + 1
             index = self._next_index(key, partition_key, record, leader.log)
             tombstone = pack_value(

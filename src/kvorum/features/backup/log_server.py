@@ -116,7 +116,7 @@ class LogServer(Task, Feature):
             deadline = core.env.now + BACKUP_DRAIN.us
             answer = LogAnswer(query.request, LogState.UNBROKEN, None, core.ring.epoch)
             answer.first_epoch = core.ring.epoch
-            answer.counts_machines = core.rollbacks.older_writes.report()
+            answer.has_no_older_writes = core.rollbacks.older_writes.report()
             answer.wants_save = query.reader.hex() in self._asked_to_save
             self._asked_to_save.discard(query.reader.hex())
             if EXPECTED_READER in log.retention.readers.by_id:

@@ -95,7 +95,7 @@ class BackupReader(Task, Feature):
     def on_query(self, client: ClientChannel, query: BackupQuery) -> None:
         """Respond to a hash query, or start reading a page of records."""
         if isinstance(query, HashesQuery):
-            if self._core.clocks.is_waiting and not query.partitions:
+            if self._core.peer_clocks.is_waiting and not query.partitions:
                 raise Overloaded(WAITING_FOR_CLOCKS)  # Such a query reads or stores the time.
             if query.ended or query.incomplete_ended:
                 self._last.on_backup(query)
@@ -137,7 +137,7 @@ class BackupReader(Task, Feature):
         answer = HashesAnswer(query.request, known, hashes, behind, core.env.wall)
         if query.backup:
             answer.epoch = core.ring.epoch
-            answer.counts_machines = core.rollbacks.older_writes.report()
+            answer.has_no_older_writes = core.rollbacks.older_writes.report()
             answer.is_draining = self._is_draining(query.backup[:BACKUP_ID_BYTES_MAX])
             answer.damaged = sorted(self._damaged(SPACE_RECORDS))
             for number in query.partitions:

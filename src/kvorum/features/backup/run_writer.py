@@ -109,9 +109,9 @@ class RunWriter(Task, Feature):
         operation = pack_run(rows, replicas.epoch, generation)
         body = operation[OP_HEADER_BYTES + len(first) :]
         request.may_have_written = True
-        core.replica.begin()
+        core.replica_handler.begin()
         # This also refuses a run that has duplicate keys, or keys of several partitions.
-        if core.replica.on_run(body, replicas.epoch, generation) != OK:
+        if core.replica_handler.on_run(body, replicas.epoch, generation) != OK:
             _decline(request, query)
             return cost
         if core.key_observers:  # The client sends the records of a declined run again, as puts.

@@ -54,7 +54,7 @@ class Consumers(Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.catalog = Catalog(core, core.tables, core.clocks)
+        self.catalog = Catalog(core, core.tables, core.peer_clocks)
         self._surveys = Surveys(core, self._serve)
         # The backlog of each consumer, by the name of its table of receipts.
         self._backlogs: dict[str, Backlog] = {}
@@ -128,7 +128,9 @@ class Consumers(Feature):
         backlog = self._backlogs.get(consumer.receipts_table)
         if receipts is not None and backlog is None:
             table = core.tables.live(consumer.table_id)
-            backlog = Backlog(core, core.records, core.clocks, core.background, table, receipts.id)
+            backlog = Backlog(
+                core, core.records, core.peer_clocks, core.background, table, receipts.id
+            )
             core.records.add_observer(table.id, backlog.note_record)
             core.records.add_observer(receipts.id, backlog.note_receipt)
             self._backlogs[consumer.receipts_table] = backlog

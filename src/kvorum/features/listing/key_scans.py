@@ -165,7 +165,7 @@ class KeyScans(Task):
         """Read up to ``records`` records of the scan's current range, and return the cost."""
         core, query, result = self._core, scan.query, scan.ranges[-1]
         start, end = result.end, query.ranges[len(scan.ranges) - 1][1]
-        wall = core.clocks.wall
+        wall = core.peer_clocks.wall
         scanner = TableScanner(core.store, core.records.table_stats, query.table_id, start, end)
         skip_to, count_before = b"", scan.count
         for key, stored in scanner.read(records):

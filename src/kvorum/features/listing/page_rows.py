@@ -87,7 +87,7 @@ def rows_of(
     contain only keys.
     """
     prefix, with_sort_keys = query.prefix, query.with_sort_keys
-    flags, wall = RESPONSE_FLAGS[table.resolution], core.clocks.wall
+    flags, wall = RESPONSE_FLAGS[table.resolution], core.peer_clocks.wall
     for key, stored in stored_records:
         offset = record_offset(stored)
         partition_key, sort_key = stored[HEAD_BYTES:offset], key[SORT_KEY_OFFSET:]

@@ -401,7 +401,7 @@ class RecordPages(Task, Feature):
         return scanner.cost
 
     def _compare(self, check: _Check, stored_records: list[tuple[bytes, bytes]]) -> None:
-        query, unmatched, wall = check.query, check.unmatched, self._core.clocks.wall
+        query, unmatched, wall = check.query, check.unmatched, self._core.peer_clocks.wall
         for key, stored in stored_records:
             record_hash = entry_hash(key, stored)
             if record_hash in unmatched:

@@ -129,13 +129,13 @@ class RangePage:
 
     def plan_probe(self, core: Core, is_among_tombstones: bool) -> None:
         """Decide whether the next chunk is a probe."""
-        query, wall = self.query, core.clocks.wall
+        query, wall = self.query, core.peer_clocks.wall
         table = core.registry.live(query.table_id)
         # Only its merged record shows whether a counter is cleared.
         if self.probe_at or table is None or table.resolution is Resolution.COUNTER:
             self.probe_at = 0
             return
-        dead_ranges = core.replica.chunks.dead_ranges
+        dead_ranges = core.replica_handler.chunks.dead_ranges
         start, end = dead_ranges.skip(query.table_id, self.start, self.end, query.reverse, wall)
         if is_among_tombstones or start != self.start or end != self.end:
             self.probe_at = wall
@@ -152,7 +152,7 @@ class RangePage:
     def add_chunk(self, read: "RangeChunkCoordinator", flags: int, replica_ids: bytes) -> None:
         """Add the rows of a chunk, then respond to the client or read the next chunk."""
         reverse = self.query.reverse
-        wall = read.core.clocks.wall
+        wall = read.core.peer_clocks.wall
         keys = [key for key in read.merged_keys() if read.low <= key < read.high]
         keys.sort(reverse=reverse)
         self.start, self.end = (self.start, read.low) if reverse else (read.high, self.end)
@@ -244,7 +244,7 @@ class LeaderChunkRead:
         page.flags |= flags
         for key, record in chunk.rows:
             # The response would hide a value that has expired by this node's clock.
-            if not is_live(record, 0, self._core.clocks.wall):
+            if not is_live(record, 0, self._core.peer_clocks.wall):
                 continue
             frame = b""
             if page.query.values:
@@ -484,7 +484,7 @@ class RangeChunkCoordinator(RestartableRead):
 
         The new read uses the peer's higher reap generation.
         """
-        generations = self.core.generations
+        generations = self.core.reap_generations
         _, generation = generations.read_again(self.key, stale, self.replicas.hinted)
         if generation > self.generation:
             self.page.generation = generation
@@ -605,7 +605,7 @@ class RangeReads(Feature):
             self._succeed(page)
             return
         core = self._core
-        if not core.store.buffer.is_cold or core.replica.chunks.prefetch(
+        if not core.store.buffer.is_cold or core.replica_handler.chunks.prefetch(
             page.start, page.end, page.query.reverse, Wait(page.on_prefetched), page.probe_at
         ):
             self.enqueue(page)
@@ -683,7 +683,7 @@ class RangeReads(Feature):
 
     def _read_local(self, page: RangePage, hinted: bool) -> RangeChunk:
         """Read this node's version of a page's next chunk. Raises ``EngineFailed``."""
-        chunks, reverse = self._core.replica.chunks, page.query.reverse
+        chunks, reverse = self._core.replica_handler.chunks, page.query.reverse
         if page.probe_at:
             chunk = chunks.probe(page.start, page.end, reverse, hinted, page.probe_at)
             if chunk.start < chunk.end:

@@ -65,7 +65,7 @@ class _Confirmation(RecordSender):
     ) -> None:
         has_disk = not core.peer_features.volatile.get(owner, False)
         super().__init__(
-            core, core.generations, owner, key, confirmations.epoch, wants_disk=has_disk
+            core, core.reap_generations, owner, key, confirmations.epoch, wants_disk=has_disk
         )
         self._confirmations = confirmations
 

@@ -380,7 +380,7 @@ class ReapRounds(Task):
             return
         key = SPACE_RAISED + partition.to_bytes(2, "big")
         last = int.from_bytes(core.store.get(key) or b"", "big")
-        highest = max(round_.highest, core.generations.known(partition), last)
+        highest = max(round_.highest, core.reap_generations.known(partition), last)
         round_.generation = make_generation(number_of(highest) + 1, self.me)
         core.store.put(key, round_.generation.to_bytes(8, "big"))
         round_.next_phase(RESERVING, [])
@@ -393,14 +393,14 @@ class ReapRounds(Task):
         if self._rounds.get(partition) is not round_:
             return
         if (
-            core.generations.known(partition) >= generation
+            core.reap_generations.known(partition) >= generation
             or core.partitions.current[partition] < 0
             or not core.store.writable
         ):
             self._end(round_, proven=False)
             return
         round_.next_phase(PREPARING, [*round_.others, self.me])
-        dropped = core.generations.dropped(partition)
+        dropped = core.reap_generations.dropped(partition)
         prepare = ReapPrepare(partition, generation, dropped, round_.epoch, round_.keys)
         for member in round_.others:
             core.env.send(member, prepare)
@@ -430,7 +430,7 @@ class ReapRounds(Task):
         """
         core = self._core
         partition = prepare.partition
-        generations = core.generations
+        generations = core.reap_generations
         if (
             not 0 <= partition < core.ring.partitions
             or core.partitions.current[partition] < 0
@@ -468,9 +468,9 @@ class ReapRounds(Task):
     def _prepare(self, coordinator: int, prepare: ReapPrepare) -> None:
         """Enter the round's reap generation, and read the records to report in the same step."""
         core = self._core
-        core.generations.enter(prepare.partition, prepare.generation, prepare.dropped)
+        core.reap_generations.enter(prepare.partition, prepare.generation, prepare.dropped)
         core.env.faults.crash("reap.before_state")
-        expired_by = core.clocks.expired_by
+        expired_by = core.peer_clocks.expired_by
         is_owner = core.partitions.owned[prepare.partition] >= 0
         keys = [self._statement_of(key, is_owner, expired_by) for key in prepare.keys]
         statement = ReapPrepareResponse(prepare.partition, prepare.generation, prepare.epoch, keys)
@@ -530,7 +530,7 @@ class ReapRounds(Task):
             and core.partitions.current[commit.partition] == commit.generation
             and core.store.writable
         ):
-            core.generations.record_drop(commit.partition, commit.generation)
+            core.reap_generations.record_drop(commit.partition, commit.generation)
             answer = ReapCommitted(commit.partition, commit.generation)
             self._respond(member, answer)
 
@@ -558,7 +558,7 @@ class ReapRounds(Task):
         """Remove exactly the listed versions, unless a newer round has started on this node."""
         core = self._core
         partition = drop.partition
-        generations = core.generations
+        generations = core.reap_generations
         if (
             raised_by(drop.generation) != member
             or not 0 <= partition < core.ring.partitions
@@ -602,7 +602,7 @@ class ReapRounds(Task):
         else:
             core.records.forget(key, stored)
             counters.reaped_records += 1
-        core.generations.remember_reaped(key, reaped.version)
+        core.reap_generations.remember_reaped(key, reaped.version)
 
     def _respond(self, coordinator: int, message: ReapPrepareResponse | ReapCommitted) -> None:
         """Respond to the round's coordinator once the write-ahead log is synced to disk.

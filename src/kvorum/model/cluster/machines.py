@@ -167,7 +167,7 @@ class FailureDomains:
         return len({self.of(member) for member in members})
 
     def are_apart(self, member: int, other: int) -> bool:
-        """Return whether two members fail independently, so that one can vouch for the other."""
+        """Return whether two members fail independently of each other."""
         return self.of(member) != self.of(other)
 
     def spanned_by(self, owners: Sequence[int], others: Sequence[int] = ()) -> int:

@@ -137,7 +137,7 @@ class Access(CallerPolicy):
         self._next_secret = len(secrets)
         self._newest = 0
         self._accounts = Accounts(node.tables, node.confirmation, secrets[0], ca)
-        self._limits = node.limits
+        self._limits = node.rate_limiter
         self._tables = node.registry
         self._users = node.tables.users
         # Cache of positive authorization decisions for gets and puts, kept only for users without a

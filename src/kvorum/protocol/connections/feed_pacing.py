@@ -41,7 +41,7 @@ class FeedPacer:
         """Queue a request if its user is in debt, and return whether it is. Raises ``Refused``."""
         node = self._node
         if self._is_releasing or not (self._queues.get(user) or self._debt_us(user)):
-            if throttled := node.limits.count(user, user, (WORK,)):
+            if throttled := node.rate_limiter.count(user, user, (WORK,)):
                 raise throttled
             if work := node.tables.users.limit(user, WORK):
                 query.changes_max = max(work // PAGES_PER_SECOND, PAGE_CHANGES_MIN)
@@ -57,7 +57,7 @@ class FeedPacer:
         return True
 
     def _debt_us(self, user: str) -> int:
-        return max(self._node.limits.wait_us(user, kind) for kind in (BYTES, WORK))
+        return max(self._node.rate_limiter.wait_us(user, kind) for kind in (BYTES, WORK))
 
     def _schedule(self, user: str) -> None:
         # Check again soon even if the debt is large, because the limit may be raised.

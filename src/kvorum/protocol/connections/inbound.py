@@ -252,7 +252,7 @@ class InboundSession(ConnectionSession):
                 connection.send(batches.on_batch(payload))
                 if is_paced and node.env.bulk_puts != bulk_puts:
                     self._sessions.pacing.charge()
-                if node.replica.saw_newer_topology:
+                if node.replica_handler.saw_newer_topology:
                     self._fetch_topology()
                 handled += 1
                 if connection.large_output > connection.output_bytes_max:
@@ -371,7 +371,7 @@ class InboundSession(ConnectionSession):
     def _fetch_topology(self) -> None:
         """Fetch the newer topology from the member at the other end."""
         assert self._hello is not None
-        self.node.replica.saw_newer_topology = False
+        self.node.replica_handler.saw_newer_topology = False
         self.node.membership.gossip.fetch_topology(self._hello.member)
 
     def _handle_control(self, payloads: list[bytes]) -> None:
@@ -549,7 +549,7 @@ class InboundSession(ConnectionSession):
         else:
             assert hello.role in (ROLE_DATA, ROLE_LARGE)
             self._role = _BATCHES
-            self._batches = BatchServer(self.node.replica, hello.role == ROLE_LARGE)
+            self._batches = BatchServer(self.node.replica_handler, hello.role == ROLE_LARGE)
 
     # Closing.
 

@@ -39,7 +39,7 @@ def conditions_of(core: Core) -> Conditions:
         Condition.HUNG_DISK: lambda _: core.sync_watch.hung_us > 0,
         Condition.CORRUPT_CHANGE: has_corrupt_change,
         Condition.LOST_STATE: lambda _: core.refills.has_lost_state and core.catch_up.count > 0,
-        Condition.CLOCK_IN_DOUBT: lambda _: core.clocks.is_waiting,
+        Condition.CLOCK_IN_DOUBT: lambda _: core.peer_clocks.is_waiting,
     }.items():
         conditions.poll(condition, applies, of_node=True)
     conditions.detect(Condition.UNVERIFIED, lambda number: partitions.current[number] == NOT_READY)

@@ -21,7 +21,7 @@ WITNESSES_PER_INTERVAL: Final = 8
 class _StoredMark(DiskMark):
     """A mark in the store. Earlier releases ignore the last field, and do not write it."""
 
-    counts_machines: bool = False
+    has_no_older_writes: bool = False
 
 
 _decode_mark: Final = msgspec.msgpack.Decoder(_StoredMark).decode
@@ -40,11 +40,11 @@ class DiskMarks:
         rows = shared.store.scan(SPACE_MARKS, SPACE_MARKS + b"\xff" * 3, 65_536)
         self._marks: dict[int, DiskMark] = {}
         # By member, the flag that came with its last mark (``older_writes.py``).
-        self.counts_machines: dict[int, bool] = {}
+        self.has_no_older_writes: dict[int, bool] = {}
         for key, encoded in rows:
             member, row = int.from_bytes(key[-2:], "big"), _decode_mark(encoded)
             self._marks[member] = DiskMark(row.data_id, row.start_count, row.nonce, row.position)
-            self.counts_machines[member] = row.counts_machines
+            self.has_no_older_writes[member] = row.has_no_older_writes
         # The members whose marks are only in memory.
         self._unsaved: dict[int, None] = {}
         # The log position that was last sent to each connected witness.
@@ -54,7 +54,7 @@ class DiskMarks:
         self._news_position = 0
         # The log position up to which ``_news_position`` takes writes into account.
         self._seen_position = 0
-        self._own_flag = False  # The value of ``counts_machines`` that this start announces.
+        self._own_flag = False  # The value of ``has_no_older_writes`` that this start announces.
 
     def of(self, member: int) -> DiskMark | None:
         """Return the last mark that a member has sent, or None if it has sent none."""
@@ -63,11 +63,11 @@ class DiskMarks:
     def on_progress(self, member: int, progress: DiskProgress) -> None:
         """Remember a member's mark."""
         self._marks[member] = progress.mark
-        self.counts_machines[member] = progress.counts_machines
+        self.has_no_older_writes[member] = progress.has_no_older_writes
         self._unsaved[member] = None
         self._save()
 
-    def set_counts_machines(self, value: bool) -> None:
+    def set_has_no_older_writes(self, value: bool) -> None:
         """Change the flag that accompanies this node's marks, and store it for the next start."""
         if value != self._own_flag:
             self._own_flag = value
@@ -108,7 +108,7 @@ class DiskMarks:
         if store.writable:
             for member in self._unsaved:
                 mark = self._marks[member]
-                if self.counts_machines[member]:
+                if self.has_no_older_writes[member]:
                     mark = _StoredMark(
                         mark.data_id, mark.start_count, mark.nonce, mark.position, True
                     )

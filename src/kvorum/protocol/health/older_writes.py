@@ -13,13 +13,13 @@ every partition are settled on different machines. Until then, backups count its
 from kvorum.protocol.health.disk_marks import DiskMarks
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.shared_state import SharedState
-from kvorum.wire.capabilities import counts_machines
+from kvorum.wire.capabilities import spreads_puts_over_machines
 from kvorum.wire.messages import Hello
 
 
 # Compatibility with data of 0.4.0: its puts counted nodes.
 class OlderWrites:
-    """Sets ``DiskProgress.counts_machines``, and reports that flag of all peers to backups."""
+    """Sets ``DiskProgress.has_no_older_writes``, and reports that flag of all peers to backups."""
 
     def __init__(self, shared: SharedState, hints: Hints, marks: DiskMarks) -> None:
         self._shared = shared
@@ -30,13 +30,15 @@ class OlderWrites:
         # An older release does not store this node's own mark, and so leaves a gap in the starts.
         own, starts = marks.of(shared.me), shared.store.start_count
         self._may_exist = starts > 1 and not (
-            own is not None and marks.counts_machines[shared.me] and own.start_count == starts - 1
+            own is not None
+            and marks.has_no_older_writes[shared.me]
+            and own.start_count == starts - 1
         )
         self._publish()
 
     def on_hello(self, hello: Hello) -> None:
         """Note the release of a member that may send hints from now on."""
-        if counts_machines(hello):
+        if spreads_puts_over_machines(hello):
             self._older_peers.pop(hello.member, None)
         else:
             self._older_peers[hello.member] = None
@@ -63,7 +65,7 @@ class OlderWrites:
     def _publish(self) -> None:
         # Without shared machines, nodes and machines are the same, and nothing needs to be stored.
         are_shared = self._shared.ring.machines.are_shared
-        self._marks.set_counts_machines(are_shared and not self._may_exist)
+        self._marks.set_has_no_older_writes(are_shared and not self._may_exist)
 
     def report(self) -> dict[int, bool]:
         """Return which members have no older writes, as far as this node has heard from them."""
@@ -73,7 +75,7 @@ class OlderWrites:
         # A member that is connected only on demand sends no marks, so its last one may be outdated.
         known = {
             member: flag
-            for member, flag in self._marks.counts_machines.items()
+            for member, flag in self._marks.has_no_older_writes.items()
             if member not in shared.env.on_demand and shared.ring.member(member)
         }
         return known | {shared.me: not self._may_exist}

@@ -125,7 +125,7 @@ class Rollbacks:
             self._core.conditions.changed()
 
     def _continue_without_witnesses(self) -> None:
-        self._continued_at = max(self._core.clocks.earliest_guess, 1)
+        self._continued_at = max(self._core.peer_clocks.earliest_guess, 1)
         self._core.conditions.changed()
 
     def _save(self) -> None:

@@ -76,7 +76,7 @@ class StaleCopies(Task):
         """
         core = self._core
         self._start_over(partition)
-        known = core.generations.known(partition)
+        known = core.reap_generations.known(partition)
         core.env.report("copy_set_aside", partition=partition, generation=known, dropped=dropped)
         self._moving[partition] = self._move(partition, generation, dropped)
         core.background.wake(self)
@@ -116,7 +116,7 @@ class StaleCopies(Task):
         core.env.counters.partitions_set_aside += 1
         # The replica is now empty, so it must fetch all records from the other owners.
         self._start_over(partition)
-        core.generations.enter(partition, generation, dropped)
+        core.reap_generations.enter(partition, generation, dropped)
         yield 1
 
     def _read(self, scanner: Scanner) -> list[tuple[bytes, bytes]] | None:

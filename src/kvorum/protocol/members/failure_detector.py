@@ -283,12 +283,12 @@ class FailureDetector:
     def on_probe(self, member: int, probe: Probe) -> ProbeAck:
         """Return the ack for a probe."""
         news = self._gossip.news_for(member)
-        wall, confirmed_wall = self._core.env.system_wall, self._core.clocks.confirmed_wall
+        wall, confirmed_wall = self._core.env.system_wall, self._core.peer_clocks.confirmed_wall
         return ProbeAck(probe.number, probe.sent_at, wall, news, confirmed_wall)
 
     def on_ack(self, member: int, ack: ProbeAck) -> None:
         """Handle an ack, and relay it if the probe was made on behalf of another member."""
-        self._core.clocks.on_response(member, ack.echo, ack.wall, ack.confirmed_wall)
+        self._core.peer_clocks.on_response(member, ack.echo, ack.wall, ack.confirmed_wall)
         relay = self._indirect_probes.get(ack.number)
         if relay is not None and relay.target == member:
             del self._indirect_probes[ack.number]

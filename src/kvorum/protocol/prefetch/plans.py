@@ -76,7 +76,7 @@ def prefetch_batch(core: Core, payload: bytes, wait: Wait) -> list[bytes]:
 def _prefetch_body(core: Core, op: int, key: bytes, body: bytes, wait: Wait) -> None:
     if op == batches.OP_RANGE and _is_replica(core, key):
         query = decode_chunk_query(body)
-        core.replica.chunks.prefetch(key, query.end, query.reverse, wait, query.probe_at)
+        core.replica_handler.chunks.prefetch(key, query.end, query.reverse, wait, query.probe_at)
     elif op == batches.OP_RUN:
         _prefetch_run(core, [key for key, _ in unpack_run(body)], wait)
     elif op == batches.OP_APPEND_ENTRIES:

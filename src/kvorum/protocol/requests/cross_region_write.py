@@ -53,7 +53,7 @@ class CrossRegionWrite(RecordSender):
     )
 
     def __init__(self, core: Core, key: bytes, owners: list[RemoteReplica]) -> None:
-        super().__init__(core, core.generations, 0, key, core.ring.epoch)
+        super().__init__(core, core.reap_generations, 0, key, core.ring.epoch)
         self._generation = 0
         self._owners = owners
         self._tried = 0  # The number of owners that have been tried.

@@ -671,7 +671,7 @@ class QuorumRead(ReplyHandler):
             return  # See ``repair_peer``.
         self.env.counters.own_repairs += 1
         copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)
-        self.core.replica.repair(key, copy, self.generation)
+        self.core.replica_handler.repair(key, copy, self.generation)
 
     def repair_peer(self, peer: int, key: bytes, record: bytes) -> None:
         """Send the merged record of a key to a peer, if the peer is an owner.
@@ -687,7 +687,12 @@ class QuorumRead(ReplyHandler):
         copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)
         replicas = self.replicas
         repair = RecordSender(
-            self.core, self.core.generations, owner.member, key, replicas.epoch, replicas.hinted
+            self.core,
+            self.core.reap_generations,
+            owner.member,
+            key,
+            replicas.epoch,
+            replicas.hinted,
         )
         repair.send(copy, self.generation)
 

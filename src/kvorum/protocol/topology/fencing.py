@@ -97,7 +97,7 @@ class Fencing:
         # Logins normally wait until this node has fetched the users from its peers. End that wait,
         # because a fenced node has no connections to peers.
         self._core.confirmation.end_sync()
-        self._core.limits.set_gate(self._admit)
+        self._core.rate_limiter.set_gate(self._admit)
         self._core.timers.hold()
 
     def end(self) -> None:
@@ -105,7 +105,7 @@ class Fencing:
         core = self._core
         self.by = None
         core.store.delete(KEY_FENCED_BY)
-        core.limits.remove_gate()
+        core.rate_limiter.remove_gate()
         core.timers.release()
         core.env.report("goes_on_again")
 

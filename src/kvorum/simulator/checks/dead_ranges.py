@@ -40,8 +40,11 @@ class DeadRangeChecker(SimulationObserver):
         process.store.put = watched
 
     @override
-    def on_turn(self, process: "Process", overlay_before: int) -> None:
-        name, ranges = process.machine.name, process.node.replica.chunks.confirmed_ranges.bounds()
+    def on_turn(self, process: "Process", buffered_before: int) -> None:
+        name, ranges = (
+            process.machine.name,
+            process.node.replica_handler.chunks.confirmed_ranges.bounds(),
+        )
         checked, self._checked[name] = self._checked.get(name, []), ranges
         for table_id, low, high, since in [one for one in ranges if one not in checked]:
             for key in self._keys.get(table_id, ()):

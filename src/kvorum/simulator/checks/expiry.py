@@ -71,7 +71,7 @@ class ExpiryChecker:
         """
         value = Value(version.encoded)
         ttl = version.write.table.ttl_seconds * SECOND
-        env, clocks = process.env, process.node.clocks
+        env, clocks = process.env, process.node.peer_clocks
         wall = env.wall
         if ttl and not clocks.wall:
             wall = max(wall, env.system_wall, env.system_wall + clocks.offset)

@@ -69,13 +69,13 @@ class History(OutcomeObserver):
         self._world.exemptions.keys.add(write.name)
 
     @override
-    def on_turn(self, process: "Process", overlay_before: int) -> None:
+    def on_turn(self, process: "Process", buffered_before: int) -> None:
         buffer = process.store.buffer
         if buffer.bytes >= buffer.limit_bytes:
             self._world.crowded = True
-        check_memory_bounds(process, overlay_before)
+        check_memory_bounds(process, buffered_before)
         check_not_stuck(process)
-        self._dead_ranges.on_turn(process, overlay_before)
+        self._dead_ranges.on_turn(process, buffered_before)
 
     @override
     def on_put_received(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
@@ -230,7 +230,7 @@ class History(OutcomeObserver):
         let_go = self.keys[key].reaped_records
         let_go[process.machine.member, old] = None
         partition = process.node.ring.partition_of_engine_key(key)
-        known = process.node.generations.known(partition)
+        known = process.node.reap_generations.known(partition)
         generation_key = partition.to_bytes(2, "big") + known.to_bytes(8, "little")
         stated_after = self._generation_entered_at.get(generation_key, self._world.schedule.now)
         for owner in self._world.owners_of(key):
@@ -315,7 +315,7 @@ class History(OutcomeObserver):
         """
         record = record_of(hint.copy)
         write = self.keys[key].versions[0].write
-        asked_at = process.moment_of(process.node.eviction.queried_at)
+        asked_at = process.moment_of(process.node.hint_eviction.queried_at)
         on_owners = on_disk = 0
         ring = self._world.ring_of_member(process.machine.member)
         number = ring.partition_of_engine_key(key)

@@ -25,7 +25,7 @@ Each failure message begins with the name of its checker:
 - ``hint dropped``: a hint was removed before its owner had the record on disk.
 - ``hint shed``: a hint was evicted although too few owners have its record.
 - ``hint bounds``: the hints on a node exceed their size limits.
-- ``link bounds``, ``overlay bounds``, ``request bounds``: a node exceeds one of its memory
+- ``link bounds``, ``write buffer bounds``, ``request bounds``: a node exceeds one of its memory
   limits (``node_invariants.py``).
 - ``stuck``: an open request has no pending event that could complete it (``node_invariants.py``).
 - ``expired early``, ``outlived``: a get reported a value as expired too early, or returned it

@@ -3,10 +3,10 @@
 The node's memory use must be bounded:
 
 - ``link bounds`` limits the requests that await a response from another node.
-- ``overlay bounds`` limits the memtable, which holds writes that are not in the engine yet. The
-  node checks for free space once per iteration for clients and once per batch from a peer, so a
-  single iteration may exceed the limit. An iteration that begins above the limit may write only
-  the node's own metadata, and the records of Raft entries that are in memory already.
+- ``write buffer bounds`` limits the memtable, which holds writes that are not in the engine yet.
+  The node checks for free space once per iteration for clients and once per batch from a peer, so a
+  single iteration may exceed the limit. An iteration that begins above the limit may write only the
+  node's own metadata, and the records of Raft entries that are in memory already.
 - ``request bounds`` limits the open client requests.
 
 In addition, every open request must be waiting for an event other than its deadline (``stuck``): a
@@ -34,8 +34,8 @@ METADATA_BYTES: Final = 2_000
 TOPOLOGY_BYTES_PER_PARTITION: Final = 400
 
 
-def check_memory_bounds(process: "Process", overlay_before: int) -> None:
-    """Check a node's memory use. ``overlay_before`` is the memtable size before the iteration."""
+def check_memory_bounds(process: "Process", buffered_before: int) -> None:
+    """Check a node's memory use. ``buffered_before`` is the memtable size before the iteration."""
     name = process.machine.name
     for link in process.env.dirty:
         if link.unanswered_bytes > link.queue_bytes_max:
@@ -49,10 +49,10 @@ def check_memory_bounds(process: "Process", overlay_before: int) -> None:
     metadata_bytes = (
         METADATA_BYTES + 2 * TOPOLOGY_BYTES_PER_PARTITION * process.node.ring.partitions
     )
-    if overlay_before >= buffer.limit_bytes and buffer.bytes > overlay_before + metadata_bytes:
+    if buffered_before >= buffer.limit_bytes and buffer.bytes > buffered_before + metadata_bytes:
         process.world.fail(
-            f"overlay bounds: {name} added {buffer.bytes - overlay_before} bytes to a memtable "
-            f"that already held {overlay_before}, with a limit of {buffer.limit_bytes}"
+            f"write buffer bounds: {name} added {buffer.bytes - buffered_before} bytes to a "
+            f"memtable that already held {buffered_before}, with a limit of {buffer.limit_bytes}"
         )
     requests = process.node.requests
     limit = process.config.requests_in_flight_max

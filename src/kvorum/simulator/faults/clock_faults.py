@@ -62,7 +62,7 @@ def _can_correct(world: World, machine: Machine) -> bool:
         return False
     interval_us = world.plan.config.probe_interval_ms * 1000
     for process in world.running:
-        clocks = process.node.clocks
+        clocks = process.node.peer_clocks
         is_last_interval = clocks.is_waiting and clocks.wait_left_us <= interval_us
         if process.machine.region == region and (
             is_last_interval or clocks.basis is TimeBasis.ASSUMED

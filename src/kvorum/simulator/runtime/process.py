@@ -307,9 +307,9 @@ class Process:
         env = self.env
         env.now = self.steady()
         env.wall = self.machine.wall() + env.clock_correction
-        self.node.clocks.refresh()
+        self.node.peer_clocks.refresh()
         messages, units = self.messages, self.node.background.spent
-        overlay = self._memtable_bytes()
+        buffered = self._memtable_bytes()
         try:
             if result is not None:
                 result()
@@ -337,7 +337,7 @@ class Process:
         while self.unchecked_writes:
             for check in self.unchecked_writes.popitem()[1]:
                 check()
-        self.world.observer.on_turn(self, overlay)
+        self.world.observer.on_turn(self, buffered)
         plan = self.world.plan
         cost = (self.messages - messages) * plan.message_cost
         cost += (self.node.background.spent - units) * plan.unit_cost
@@ -504,7 +504,7 @@ class Process:
             return
         self._flushing = False
         self.store.buffer.retire()
-        self.world.count("overlays moved into the engine")
+        self.world.count("memtables moved into the engine")
         self.keep_disk_busy()
 
     def _convert(self, step: ConversionStep) -> None:
@@ -555,7 +555,7 @@ class Process:
         env = self.env
         env.now = self.steady()
         env.wall = self.machine.wall() + env.clock_correction
-        self.node.clocks.refresh()
+        self.node.peer_clocks.refresh()
         if ticket is not None:
             error = None
             try:

@@ -90,8 +90,8 @@ class HashesAnswer(ClientAnswer, tag=95):
     without_hints: list[int] = []
     catalog: NodeCatalog | None = None
     is_compressed: bool = False  # Whether ``hashes`` is compressed with zlib.
-    # If nodes share machines: ``DiskProgress.counts_machines`` of this node and its peers.
-    counts_machines: dict[int, bool] = {}
+    # If nodes share machines: ``DiskProgress.has_no_older_writes`` of this node and its peers.
+    has_no_older_writes: dict[int, bool] = {}
 
 
 class CopyQuery(ReadRequest, tag=96):

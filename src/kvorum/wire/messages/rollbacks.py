@@ -9,7 +9,7 @@ class DiskProgress(Message, tag=235):
 
     mark: DiskMark
     # Whether the quorums of all writes on the sender have counted machines (``older_writes.py``).
-    counts_machines: bool = False
+    has_no_older_writes: bool = False
 
 
 class RollbackClear(ChangeRequest, tag=236):

@@ -66,7 +66,7 @@ def test_listing_omits_deleted_and_expired_keys() -> None:
         (b"other", b"sorted"),
     ]
     assert read_page(harness, query(prefix=b"lo")).keys == [(b"long", b"")]
-    harness.node.clocks.on_response(2, harness.env.now, harness.env.wall + 60_000_000)
+    harness.node.peer_clocks.on_response(2, harness.env.now, harness.env.wall + 60_000_000)
     response = read_page(harness, query(prefix=b"sh"))
     assert response.keys == [(b"short", b"")], "a node with a skewed clock expires nothing"
 

@@ -151,7 +151,7 @@ def read(cluster: Cluster, member_id: int, request: RangeQuery) -> RangeAnswer:
 
 def test_replica_returns_only_rows_whose_hashes_differ() -> None:
     harness = single_node_with_rows(10)
-    replica = harness.node.replica
+    replica = harness.node.replica_handler
     start = harness.key(KEY)
     end = end_of_key(start)
     same = replica.chunks.read(start, end, False, False)

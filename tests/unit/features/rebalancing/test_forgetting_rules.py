@@ -151,7 +151,7 @@ def test_member_is_not_forgotten_while_a_hint_waits():
         (lambda one: one.gone.clear(), "down"),
     ],
 )
-def test_node_objects_while_it_cannot_vouch_for_its_replicas(cause, reason):
+def test_node_objects_while_its_replicas_are_in_doubt(cause, reason):
     one = Planner()
     assert not one.response().objection
     cause(one)

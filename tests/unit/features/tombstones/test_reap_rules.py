@@ -147,7 +147,7 @@ def begin_move(one):
 
 
 def join_later_round(one):
-    one.node.generations.enter(PARTITION, make_generation(9, LAST), 0)
+    one.node.reap_generations.enter(PARTITION, make_generation(9, LAST), 0)
 
 
 # The decision.
@@ -577,7 +577,7 @@ def test_removal_is_remembered_and_logged_for_backups(monkeypatch, backups):
     one.rounds.on_drop(MIDDLE, DROP)
     note = encode_stored_record(NO_LOCAL_DOT, b"alice", reap_note(DELETED, []))
     assert notes == [(KEY_NOTE_REAPED, KEY, note)] * backups
-    assert one.node.generations.was_reaped(KEY, DELETED)
+    assert one.node.reap_generations.was_reaped(KEY, DELETED)
 
 
 def test_retiring_another_actor_keeps_the_local_dot():

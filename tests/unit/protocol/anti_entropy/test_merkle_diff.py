@@ -65,7 +65,7 @@ class DiffScenario:
         self.harness = harness or OneNode().connect()
         node = self.harness.node
         self.reader = ReplicaReader(
-            node, node.records, node.partitions, node.generations, node.background, {}
+            node, node.records, node.partitions, node.reap_generations, node.background, {}
         )
         self.resume_count = 0
         self.diff = MerkleDiff(

@@ -31,7 +31,7 @@ class BatchScenario:
                 key, None, encode_stored_record(dot(1, 1), name, self.record)
             )
         self.done = 0
-        self.batch = RepairBatch(self.harness.node, self.harness.node.generations, {}, 2)
+        self.batch = RepairBatch(self.harness.node, self.harness.node.reap_generations, {}, 2)
 
     def on_done(self) -> None:
         self.done += 1
@@ -70,7 +70,7 @@ def test_record_is_not_resent_if_replica_is_stale_or_response_is_malformed(paylo
 def test_record_on_its_way_is_not_sent_again_and_completes_both_batches() -> None:
     scenario = BatchScenario().add().sealed()
     first, node = scenario.batch, scenario.harness.node
-    scenario.batch = RepairBatch(node, node.generations, first.deliveries, 2)
+    scenario.batch = RepairBatch(node, node.reap_generations, first.deliveries, 2)
     scenario.add().sealed()
     assert scenario.done == 0
     scenario.harness.answers(2, (OK, b""))

@@ -172,8 +172,8 @@ def test_stale_replica_is_refilled_before_it_counts_as_caught_up() -> None:
     partition = harness.partition_of()
     raised = make_generation(6, other.me)
     other.node.on_control(harness.me, GenerationState(partition, raised, FIRST_GENERATION))
-    other.node.generations.record_drop(partition, raised)
-    harness.node.on_control(other.me, other.node.generations.state_of(partition))
+    other.node.reap_generations.record_drop(partition, raised)
+    harness.node.on_control(other.me, other.node.reap_generations.state_of(partition))
     assert harness.node.partitions.behind[partition]
     while (
         harness.node.partitions.behind[partition] or harness.node.partitions.current[partition] < 0

@@ -340,7 +340,7 @@ def test_batches_are_held_back_while_the_output_queue_is_full() -> None:
     accepted.session.handle_frames([])
     assert [item[0] for item in accepted.take()].count(BATCH_RESPONSE) == 1
     accepted.output_bytes_max = bound
-    acceptor.harness.node.replica.saw_newer_topology = True
+    acceptor.harness.node.replica_handler.saw_newer_topology = True
     accepted.session.handle_frames([])
     assert [item[0] for item in accepted.take()].count(BATCH_RESPONSE) == 2
     assert acceptor.harness.env.sent[-1][0] == 1, "member 1 has the newer topology"

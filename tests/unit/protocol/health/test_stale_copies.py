@@ -162,7 +162,9 @@ def test_stale_replicas_are_quarantined_a_few_records_at_a_time() -> None:
         moved.append(counters.records_set_aside - before)
     assert sum(moved) == 40 * ROWS_MAX == harness.node.stale_copies.count
     assert max(moved) <= ROWS_MAX
-    assert all(harness.node.generations.known(partition) == SIXTH for partition, *_ in everything)
+    assert all(
+        harness.node.reap_generations.known(partition) == SIXTH for partition, *_ in everything
+    )
 
 
 def test_more_stale_replicas_do_not_cause_more_retries_on_a_failed_engine() -> None:

@@ -52,11 +52,13 @@ def test_hints_are_checked_for_missed_tombstone_removals_just_like_records() -> 
         entry = pack_hint(
             key, 2, 2, 1, encode_stored_record(NO_LOCAL_DOT, name, BOOK), 0, generation
         )
-        keeper.node.replica.begin()
-        return keeper.node.replica.on_hint(key, entry[OP_HEADER_BYTES + len(key) :], 0, generation)
+        keeper.node.replica_handler.begin()
+        return keeper.node.replica_handler.on_hint(
+            key, entry[OP_HEADER_BYTES + len(key) :], 0, generation
+        )
 
     assert sent(5 << 16) == LATER
-    keeper.node.generations.enter(partition, 1 << 16 | 2, 0)
+    keeper.node.reap_generations.enter(partition, 1 << 16 | 2, 0)
     assert sent(0) == STALE_GENERATION
     assert sent(1 << 16 | 2) == OK
     keeper.node.partitions.current[partition] = -1
@@ -103,7 +105,7 @@ def test_corrupt_hint_is_not_served_and_its_replacement_keeps_its_owners() -> No
     keeper.sync()
     keeper.restart()
     key = damage(keeper)
-    assert keeper.node.replica.on_get(key, 0, 0, False) == RECORD_DAMAGED
+    assert keeper.node.replica_handler.on_get(key, 0, 0, False) == RECORD_DAMAGED
     assert keeper.hints.read(key, keeper.hinted[0]) == b""
     assert keeper.keep(keeper.hinted[0], PEN, owner=3) == OK
     hint = keeper.hints.hint(key)

@@ -31,7 +31,7 @@ def test_history_counts_requests_per_interval_and_keeps_one_hour() -> None:
 
 def test_status_includes_samples_only_on_request() -> None:
     harness = OneNode()
-    harness.node.samples.sample_if_due(WALL + STEP)
+    harness.node.request_history.sample_if_due(WALL + STEP)
     for query, count in ((StatusQuery(1), 0), (StatusQuery(2, 0), 1)):
         response = harness.answer_to(query, StatusAnswer)
         assert len(response.samples) == count

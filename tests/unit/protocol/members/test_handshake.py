@@ -228,17 +228,17 @@ def test_clock_offset_is_measured_in_the_handshake_unless_the_round_trip_is_slow
     welcome = welcomed(two, handshakes.hello(2, "control"))
     skewed_welcome = msgspec.structs.replace(welcome, wall=harness.env.wall - 9)
     assert handshakes.on_welcome(2, skewed_welcome, harness.env.now - ROUND_TRIP_MAX_US - 1) is None
-    assert harness.node.clocks.offsets == {}
+    assert harness.node.peer_clocks.offsets == {}
     assert handshakes.on_welcome(2, skewed_welcome, harness.env.now) is None
-    assert harness.node.clocks.offsets == {2: -9}
+    assert harness.node.peer_clocks.offsets == {2: -9}
 
 
 def test_handshake_request_sets_the_clock_offset_only_if_the_peer_clock_is_ahead() -> None:
     harness = OneNode()
     welcomed(harness, hello_from_member_2(wall=harness.env.wall - 9))
-    assert harness.node.clocks.offsets == {}
+    assert harness.node.peer_clocks.offsets == {}
     welcomed(harness, hello_from_member_2(wall=harness.env.wall + 9))
-    assert harness.node.clocks.offsets == {2: 9}
+    assert harness.node.peer_clocks.offsets == {2: 9}
 
 
 def test_clock_used_for_put_ids_ignores_wall_clock_jumps() -> None:

@@ -51,7 +51,7 @@ class Worker(OneNode):
         super().start()
         self.records, self.due = self.node.records, self.node.records.due
         self.background, self.calls = Mock(), []
-        self.work = DueWork(self.node, self.records, self.node.clocks, self.background)
+        self.work = DueWork(self.node, self.records, self.node.peer_clocks, self.background)
         for queue in (CONFIRM, RELEASE):
             self.work.add_handler(queue, lambda _, rows, done: self.calls.append((rows, done)))
 

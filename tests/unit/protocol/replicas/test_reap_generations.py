@@ -24,7 +24,7 @@ STORED_RECORD = encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
 
 def receive_record(harness: OneNode, generation: int) -> int:
     """Deliver a record that a coordinator read under ``generation``, and return the status code."""
-    replica = harness.node.replica
+    replica = harness.node.replica_handler
     replica.begin()
     return replica.on_put(harness.key(), STORED_RECORD, 1, generation)
 
@@ -50,7 +50,7 @@ def test_replica_defers_writes_while_it_may_have_missed_a_tombstone_purge() -> N
 def test_node_ignores_tombstone_purges_in_partitions_that_it_does_not_own() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
     harness = OneNode(count=9)
-    generations = harness.node.generations
+    generations = harness.node.reap_generations
     partition = next(
         number
         for number in range(harness.ring.partitions)
@@ -81,9 +81,10 @@ def test_fallback_node_rejects_record_that_is_not_sent_as_a_hint() -> None:
     for number in range(100):
         key = harness.key(b"%d" % number)
         if not harness.ring.is_owner(1, harness.ring.partition_of_engine_key(key)):
-            harness.node.replica.begin()
+            harness.node.replica_handler.begin()
             assert (
-                harness.node.replica.on_put(key, STORED_RECORD, 1, FIRST_GENERATION) == NOT_ASSIGNED
+                harness.node.replica_handler.on_put(key, STORED_RECORD, 1, FIRST_GENERATION)
+                == NOT_ASSIGNED
             )
             return
     raise AssertionError("every partition has all four members as owners")
@@ -153,7 +154,7 @@ def test_marking_all_partitions_stale_takes_linear_time() -> None:
 
         sys.setprofile(count)
         try:
-            harness.node.generations.on_states(2, states)
+            harness.node.reap_generations.on_states(2, states)
         finally:
             sys.setprofile(None)
         assert len(harness.node.partitions.stale) == partitions

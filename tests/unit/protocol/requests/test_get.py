@@ -52,7 +52,7 @@ def test_expired_value_reads_as_deleted_unless_the_clock_is_skewed() -> None:
     harness.client.take()
     harness.get(r=1)
     assert get_result(harness).deleted
-    harness.node.clocks.on_response(2, harness.env.now, harness.env.wall + 60_000_000)
+    harness.node.peer_clocks.on_response(2, harness.env.now, harness.env.wall + 60_000_000)
     harness.get(r=1)
     assert get_result(harness).values == (b"book",)
 

@@ -47,12 +47,12 @@ def as_stored_record(record: bytes, partition_key: bytes = ALICE) -> bytes:
 
 
 def receive_put(harness: OneNode, copy: bytes, key: bytes | None = None) -> int:
-    harness.node.replica.begin()
-    return harness.node.replica.on_put(key or harness.key(), copy, 1, 0)
+    harness.node.replica_handler.begin()
+    return harness.node.replica_handler.on_put(key or harness.key(), copy, 1, 0)
 
 
 def read(harness: OneNode, large: bool = False) -> int:
-    return harness.node.replica.on_get(harness.key(), 1, 0, large)
+    return harness.node.replica_handler.on_get(harness.key(), 1, 0, large)
 
 
 def local_record(harness: OneNode) -> bytes:
@@ -64,7 +64,7 @@ def test_record_is_queued_for_cleanup_again_when_a_peer_sends_an_uncleaned_versi
     harness = OneNode()
     pruned = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
     receive_put(harness, as_stored_record(pruned))
-    harness.node.generations.remember_reaped(harness.key(), record_digest(CONCURRENT))
+    harness.node.reap_generations.remember_reaped(harness.key(), record_digest(CONCURRENT))
     assert not queued_keys(harness.node.records)
 
     assert receive_put(harness, as_stored_record(CONCURRENT)) == OK
@@ -85,7 +85,7 @@ REFUSED = [
 def test_replica_rejects_malformed_record(status: int, text: str, copy: bytes) -> None:
     harness = OneNode()
     assert receive_put(harness, copy) == status
-    assert text in harness.node.replica.payload.decode()
+    assert text in harness.node.replica_handler.payload.decode()
     assert harness.store.get(harness.key()) is None
     assert harness.env.counters.replica_refusals == 1
 
@@ -98,10 +98,10 @@ def test_replica_rejects_unowned_keys_and_keys_outside_the_record_space() -> Non
         if 1 not in harness.ring.owners_of_engine_key(key)
     )
     assert receive_put(harness, as_stored_record(OLD), key) == NOT_ASSIGNED
-    assert b"does not own" in harness.node.replica.payload
+    assert b"does not own" in harness.node.replica_handler.payload
     assert receive_put(harness, as_stored_record(OLD), b"\0" + key[1:]) == NOT_ASSIGNED
-    assert b"not that of a record" in harness.node.replica.payload
-    assert harness.node.replica.on_get(b"\0" + key[1:], 1, 0, False) == NOT_ASSIGNED
+    assert b"not that of a record" in harness.node.replica_handler.payload
+    assert harness.node.replica_handler.on_get(b"\0" + key[1:], 1, 0, False) == NOT_ASSIGNED
 
 
 def names_of_one_partition(harness: OneNode, count: int) -> list[bytes]:
@@ -130,7 +130,7 @@ def test_malformed_bulk_transfer_is_rejected_entirely() -> None:
         if harness.ring.partition_of_engine_key(harness.key(name))
         != harness.ring.partition_of_engine_key(harness.key())
     )
-    replica = harness.node.replica
+    replica = harness.node.replica_handler
     replica.begin()
     for wrong in ([*names[1:], names[0]], [names[0], other]):
         assert replica.on_run(run_of(harness, wrong, OLD), 1, 0) == MALFORMED
@@ -147,7 +147,10 @@ def test_replica_that_is_catching_up_says_so_when_it_has_no_record() -> None:
     partition = harness.ring.partition_of_engine_key(harness.key())
     harness.node.catch_up.on_record_lost(partition)
     assert read(harness) == NO_RECORD_CATCHING_UP
-    assert (harness.node.replica.payload, harness.node.replica.generation) == (b"", 0)
+    assert (harness.node.replica_handler.payload, harness.node.replica_handler.generation) == (
+        b"",
+        0,
+    )
     for owner in (2, 3):
         harness.node.catch_up.on_synced(owner, [partition])
     assert read(harness) == OK
@@ -160,7 +163,7 @@ def test_large_record_is_returned_only_on_the_connection_for_large_records() -> 
     )
     receive_put(harness, as_stored_record(record))
     assert read(harness) == USE_LARGE_CONNECTION
-    assert harness.node.replica.payload == b""
+    assert harness.node.replica_handler.payload == b""
     assert read(harness, large=True) == RECORD
 
 
@@ -198,8 +201,8 @@ def test_record_is_not_overwritten_while_the_engine_is_unavailable(
         raise EngineFailed(harness.engine.away)
 
     def run() -> int:
-        harness.node.replica.begin()
-        return harness.node.replica.on_run(run_of(harness, [ALICE], CONCURRENT), 1, 0)
+        harness.node.replica_handler.begin()
+        return harness.node.replica_handler.on_run(run_of(harness, [ALICE], CONCURRENT), 1, 0)
 
     def put() -> object:
         harness.put(ALICE, w=1, durability=0)
@@ -237,17 +240,19 @@ def test_records_with_colliding_key_hashes_are_not_merged() -> None:
         receive_put(harness, as_stored_record(NEW, other))
         assert local_record(harness) == OLD
     assert harness.env.events == ["key_mismatch", "key_mismatch"]
-    assert harness.node.replica.read(harness.key(), b"bobby") == b""
+    assert harness.node.replica_handler.read(harness.key(), b"bobby") == b""
 
 
 def test_bulk_transfer_skips_records_of_dropped_tables() -> None:
     harness = OneNode()
     table = harness.create("carts")
     harness.question_as_only_voter(TableDrop(2, "carts"))
-    harness.node.replica.begin()
+    harness.node.replica_handler.begin()
     rows = [(harness.key(table=table), as_stored_record(OLD))]
     assert (
-        harness.node.replica.on_run(pack_run(rows, 1, 0)[OP_HEADER_BYTES + len(rows[0][0]) :], 1, 0)
+        harness.node.replica_handler.on_run(
+            pack_run(rows, 1, 0)[OP_HEADER_BYTES + len(rows[0][0]) :], 1, 0
+        )
         == OK
     )
     assert harness.store.get(rows[0][0]) is None

@@ -42,7 +42,7 @@ def with_items(limits):
 
 
 def debt_seconds(node):
-    return node.one.node.limits.wait_us("reports", WORK) / SECOND
+    return node.one.node.rate_limiter.wait_us("reports", WORK) / SECOND
 
 
 @pytest.mark.parametrize("limit", [(REQUESTS, 5), (BYTES, 500)])
@@ -113,7 +113,7 @@ def test_items_of_a_batch_count_as_work_but_not_as_requests(operation, body):
     node, _, user = with_items({WORK: 1, REQUESTS: 2})
     user.dynamodb(operation, **body)
     assert 25 <= debt_seconds(node) <= 30
-    assert node.one.node.limits.wait_us("reports", REQUESTS) == 0
+    assert node.one.node.rate_limiter.wait_us("reports", REQUESTS) == 0
 
 
 @pytest.mark.parametrize(

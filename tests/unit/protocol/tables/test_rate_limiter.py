@@ -126,11 +126,11 @@ def test_rate_limit_survives_rename_and_is_removed_when_table_is_dropped() -> No
     assert limits(renamed) == {REQUESTS: 1}
     assert limits(table_response(harness, TableCreate(3, "carts"))) == {}
     harness.restart()
-    assert harness.node.limits.limited_tables == {table.id: subject_of(table.id)}
+    assert harness.node.rate_limiter.limited_tables == {table.id: subject_of(table.id)}
     table_response(harness, TableDrop(4, "baskets"))
-    assert harness.node.limits.limited_tables == {}, "a dropped table needs no rate limiting"
+    assert harness.node.rate_limiter.limited_tables == {}, "a dropped table needs no rate limiting"
     harness.restart()
-    assert harness.node.limits.limited_tables == {}
+    assert harness.node.rate_limiter.limited_tables == {}
 
 
 def test_creating_an_existing_table_compares_only_the_specified_limits() -> None:

@@ -64,5 +64,7 @@ def test_read_repair_does_not_write_to_a_dropped_table() -> None:
     record = record_of_dots([dot(1, 1)], [dot(1, 1)])
     for table_id, is_kept in ((carts.id, False), (DEFAULT_TABLE_ID, True)):
         key = engine_key(harness.ring.hash_key, table_id, b"alice", b"")
-        harness.node.replica.repair(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record), 0)
+        harness.node.replica_handler.repair(
+            key, encode_stored_record(NO_LOCAL_DOT, b"alice", record), 0
+        )
         assert (harness.store.get(key) is not None) == is_kept

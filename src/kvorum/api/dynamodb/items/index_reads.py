@@ -153,7 +153,7 @@ class IndexReader:
 def _remove_abandoned(
     call: ApiCall, table: DynamoTable, index: SecondaryIndex, rows: Rows, partition_key: bytes
 ) -> Steps[None]:
-    before = call.node.clocks.wall - CLAIM_ABANDONED_AFTER.us
+    before = call.node.peer_clocks.wall - CLAIM_ABANDONED_AFTER.us
     old = [row for row in rows if all(at < before for at in decode_entry(row[1]).claims.values())]
     # The write that made a claim may still be in some Raft log, so the leaders must confirm.
     lookup = _Lookup(call, table, index, old, from_leaders=True)

@@ -52,7 +52,7 @@ class BulkRead:
         self._next = 0
         # The replicas' results by position, with None for the reads that need a leader.
         self._buffered: dict[int, bytes | None] = {}
-        if from_leaders or len(reads) == 1 or call.node.limits.applies_to(table):
+        if from_leaders or len(reads) == 1 or call.node.rate_limiter.applies_to(table):
             self._buffered = dict.fromkeys(range(len(reads)))
 
     @property

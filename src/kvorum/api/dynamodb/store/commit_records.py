@@ -56,7 +56,7 @@ def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[b
     locks = {position: lock for position, value in enumerate(values) if (lock := lock_of(value))}
     items = list(values)
     if locks:
-        wall = call.node.clocks.wall
+        wall = call.node.peer_clocks.wall
         times = {lock.decision: lock.at for lock in locks.values()}
         # A running transaction times out when one of its old items expires. Otherwise it could
         # commit an update of an item that this read has reported as expired.

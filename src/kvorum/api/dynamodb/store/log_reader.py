@@ -111,7 +111,7 @@ class LogEntryReader:
 
     def _has_expired(self, read: LeaderScanResult) -> bool:
         """Return whether the changes that a read lacks are too old for any replica to keep."""
-        return 0 < read.gap_time < self._call.node.clocks.wall - RETENTION_US.value
+        return 0 < read.gap_time < self._call.node.peer_clocks.wall - RETENTION_US.value
 
 
 def _oldest(results: list[Response], first_index: int) -> LeaderScanResult | None:

@@ -344,7 +344,7 @@ class LogMerger:
 
         Return whether changes after ``time`` may have been trimmed.
         """
-        clocks = [0, *self._call.node.clocks.offsets.values()]
+        clocks = [0, *self._call.node.peer_clocks.offsets.values()]
         since = time if partition < 0 else time - (max(clocks) - min(clocks))
         for log in self.logs:
             log.next_index = log.first + log.passed

@@ -103,7 +103,7 @@ def release_unused(
     values = yield from call.send_all(
         [call.get_request(table.id, table.schema.key_of(entry.key)) for entry in entries.values()]
     )
-    wall = call.node.clocks.wall
+    wall = call.node.peer_clocks.wall
 
     def unused() -> list[list[str]]:
         return [

@@ -120,7 +120,7 @@ class Maintenance:
         """
         catalog = self._api.catalog
         self._poll_at = self._node.env.now + POLL_INTERVAL_US
-        lineage, read_at = catalog.lineage, self._node.clocks.wall
+        lineage, read_at = catalog.lineage, self._node.peer_clocks.wall
         # The digest is read first, so that a change during the survey leads to another survey.
         digest = yield from catalog.digest(call)
         survey = self._survey

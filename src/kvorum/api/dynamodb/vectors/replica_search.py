@@ -88,7 +88,7 @@ class ReplicaSearch:
         return VectorResponse(query.query_id, self._scorer.best, self._rows_scored, self._rows_read)
 
     def _load(self, cached: CachedSet) -> Generator[Prefetch, None, None]:
-        chunks, buffer = self._core.replica.chunks, self._core.store.buffer
+        chunks, buffer = self._core.replica_handler.chunks, self._core.store.buffer
         start, end = self._query.prefix, end_of_key(self._query.prefix)
         while start < end:
             yield partial(chunks.prefetch, start, end, False) if buffer.is_cold else None

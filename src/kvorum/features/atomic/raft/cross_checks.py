@@ -138,7 +138,7 @@ class CrossChecks:
         """
         if not chunk.is_recalled and self._core.read_checks.proves_scans(first_scan):
             for run in chunk.dead_runs:
-                self._core.replica.chunks.confirmed_ranges.add(run)
+                self._core.replica_handler.chunks.confirmed_ranges.add(run)
             return b""
         tail = table_id + wall.to_bytes(8, "little")
         return b"".join(
@@ -148,12 +148,12 @@ class CrossChecks:
     def propose(self, dead_runs: list[DeadRun]) -> None:
         """Note that a check for these tombstones has been opened."""
         for run in dead_runs:
-            self._core.replica.chunks.confirmed_ranges.propose(run)
+            self._core.replica_handler.chunks.confirmed_ranges.propose(run)
 
     def resolve(self, dead_runs: list[DeadRun], is_confirmed: bool) -> None:
         """Note that the check has ended. If a follower has confirmed it, scans skip the runs."""
         for run in dead_runs:
-            self._core.replica.chunks.confirmed_ranges.resolve(run, is_confirmed)
+            self._core.replica_handler.chunks.confirmed_ranges.resolve(run, is_confirmed)
 
     def compare(self, data: bytes) -> Comparison:
         """Compare concatenated checks with the local records. Raises ``FrameInvalid``."""
@@ -175,7 +175,7 @@ class CrossChecks:
             self._buffer.read_keys.pop(start, None)  # The comparison checks this read.
             return None if stored == b"" else _version_of(stored)
         table_id, wall = table_of(check), u64(check, len(check) - 8)
-        chunks, versions = self._core.replica.chunks, 0
+        chunks, versions = self._core.replica_handler.chunks, 0
         for _ in range(CHUNKS_MAX):
             try:
                 chunk = chunks.read_live(table_id, start, end, False, wall, CHUNK_RECORDS)

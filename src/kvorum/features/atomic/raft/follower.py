@@ -119,14 +119,14 @@ class RaftFollower:
         core = self._core
         if self._groups.primary_region.is_moving_here:
             log.become_non_voting()
-            log.start_after(prev_index, prev_term, core.clocks.latest_wall)
+            log.start_after(prev_index, prev_term, core.peer_clocks.latest_wall)
             self._groups.primary_region.sync_learner(log.partition, restart=True)
         elif log.is_new and not prev_term:
             # The leader is sending its log from the very first entry, so this replica misses no
             # entries.
             log.start_after(prev_index)
         else:
-            log.restart_after(prev_index, prev_term, core.clocks.latest_wall)
+            log.restart_after(prev_index, prev_term, core.peer_clocks.latest_wall)
             # This replica skips entries that the leader can no longer send, so it must fetch their
             # records through anti-entropy.
             core.catch_up.on_record_lost(log.partition)

@@ -295,7 +295,7 @@ class RaftGroups:
 
         The local clock may be wrong, so the time is corrected using the clocks of the other nodes.
         """
-        return min(max(self._core.clocks.best_guess, 1), START_INDEX_MAX)
+        return min(max(self._core.peer_clocks.best_guess, 1), START_INDEX_MAX)
 
     def epoch_of(self, partition: int) -> int:
         """Return the epoch in which a Raft group's members last changed."""
@@ -426,7 +426,7 @@ class RaftGroups:
     def next_term_of(self, log: RaftLog) -> int:
         """Return the term for this node's next election."""
         if is_timed(log.term):
-            wall = min(self._core.clocks.earliest_guess, START_INDEX_MAX)
+            wall = min(self._core.peer_clocks.earliest_guess, START_INDEX_MAX)
             return next_term(max(log.term, log.next_record_index, wall), self.me)
         return next_term(log.term, self.me)
 

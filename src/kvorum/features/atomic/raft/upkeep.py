@@ -177,7 +177,7 @@ class LogUpkeep:
         oldest_put_time = groups.put_id_time() - put_id_lifetime_us
         has_recent_puts = log.compact(oldest_put_time, RAFT_LOG_BYTES.value)
         is_busy = log.awaits_compaction_point or self._needs_leader(log)
-        is_busy |= groups.retention.enforce(log, core.clocks.wall, len(groups.logs))
+        is_busy |= groups.retention.enforce(log, core.peer_clocks.wall, len(groups.logs))
         is_busy |= log.history.joined_at != 0
         if not is_busy and (leader is None or leader.followers_are_current):
             groups.active_logs.pop(partition, None)

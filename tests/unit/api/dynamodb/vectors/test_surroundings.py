@@ -43,7 +43,7 @@ def test_scored_vectors_count_as_work_of_the_user(monkeypatch):
     puts = [{"PutRequest": {"Item": item(str(number), (number, 0))}} for number in range(25)]
     owner.dynamodb("BatchWriteItem", RequestItems={NAME: puts})
     assert len(user.dynamodb("SearchVectors", **request)["SearchResults"]) == 1
-    assert node.one.node.limits.wait_us("reports", WORK) > 0
+    assert node.one.node.rate_limiter.wait_us("reports", WORK) > 0
 
 
 def test_load_reads_vector_indexes_from_descriptions_and_templates(tmp_path):

@@ -2,12 +2,12 @@
 
 A write quorum spans several machines, so a backup can do without all nodes of one machine. That
 does not hold for the writes of older releases (``protocol/health/older_writes.py``). A node is
-*vouched for* if its peers report that it has no such writes. Otherwise each node counts by itself.
+*cleared* if its peers report that it has no such writes. Otherwise each node counts by itself.
 """
 
 
-class Vouching:
-    """Merges the field ``counts_machines`` of several responses. A doubt always prevails."""
+class OlderWriteReports:
+    """Merges ``has_no_older_writes`` of several responses. A doubt always prevails."""
 
     def __init__(self) -> None:
         self._confirmed: set[int] = set()
@@ -17,9 +17,9 @@ class Vouching:
     def add(self, report: dict[int, bool]) -> None:
         # Compatibility with 0.4.0: it reports nothing, and its puts may be on any missing node.
         self._has_silent_node |= not report
-        for member, counts_machines in report.items():
-            (self._confirmed if counts_machines else self._doubted).add(member)
+        for member, has_no_older_writes in report.items():
+            (self._confirmed if has_no_older_writes else self._doubted).add(member)
 
     @property
-    def members(self) -> frozenset[int]:
+    def cleared(self) -> frozenset[int]:
         return frozenset(() if self._has_silent_node else self._confirmed - self._doubted)
