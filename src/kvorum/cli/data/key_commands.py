@@ -21,6 +21,7 @@ from kvorum.api.admin.json_views import (
 )
 from kvorum.base.bounded_input import read_file, read_stream
 from kvorum.base.config import VALUE_BYTES_LIMIT
+from kvorum.cli.data.missing_values import fallback_caveat, no_value_error, with_sort_keys_note
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -178,14 +179,13 @@ def get(
         if wait is not None and (found.context == causal_context if causal_context else not found):
             known = found if causal_context else None
             found = table.wait(key, known, wait, sort_key=sort_key, r=r, sloppy=sloppy)
-        topology = client.topology
-    has_elements = found.resolution >= Resolution.SET
-    if len(found.values) > 1 and (one or raw) and not has_elements:
-        raise SiblingsError(found.values, found.context)
-    out.json(found_document(record.key, found, topology))
-    if not found.values:
-        _warn_if_possibly_stale(found)
-        raise no_value_error(record, found)
+        has_elements = found.resolution >= Resolution.SET
+        if len(found.values) > 1 and (one or raw) and not has_elements:
+            raise SiblingsError(found.values, found.context)
+        out.json(found_document(record.key, found, client.topology))
+        if not found.values:
+            _warn_if_possibly_stale(found)
+            raise with_sort_keys_note(no_value_error(record, found), client, record)
     if raw and not has_elements:
         out.raw(found.values[0])
     else:
@@ -225,18 +225,6 @@ def elements_text(found: Found) -> str:
     from kvorum.client.api.crdt_types import document_of
 
     return json.dumps(document_of(found), ensure_ascii=False)
-
-
-def no_value_error(record: RecordName, found: Found) -> NotFound:
-    state = "was deleted or has expired" if found.deleted else "has no value"
-    return NotFound(f"{record} {state}{_fallback_caveat(found)}")
-
-
-def _fallback_caveat(found: Found) -> str:
-    """Return a warning for a "not found" result if an unreachable owner might have the key."""
-    if not found.fallback_read:
-        return ""
-    return " on the nodes that responded, but too few of the key's owners were reachable to be sure"
 
 
 def _print_notes(found: Found) -> None:
@@ -348,7 +336,7 @@ def touch(
             key, ttl_seconds, context=causal_context, sort_key=sort_key, **write._asdict()
         )
         if stored is None:
-            raise NotFound(f"{record} has no value")
+            raise with_sort_keys_note(NotFound(f"{record} has no value"), client, record)
         show_stored(record.key, stored, client.topology)
 
 
@@ -452,7 +440,8 @@ def _delete_record(
         # Without a read quorum, the value may be on an owner that has not responded.
         if not found.values and not (r is None and _lacks_quorum(client, record.table, found)):
             _warn_if_possibly_stale(found)
-            raise NotFound(f"{record} has no value to delete{_fallback_caveat(found)}")
+            error = NotFound(f"{record} has no value to delete{fallback_caveat(found)}")
+            raise with_sort_keys_note(error, client, record)
         causal_context = found.context
     try:
         stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())

@@ -16,9 +16,9 @@ from kvorum.cli.data.key_commands import (
     Context,
     WriteOptions,
     check_exclusive_write_options,
-    no_value_error,
     read_before_write,
 )
+from kvorum.cli.data.missing_values import no_value_error, with_sort_keys_note
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -30,6 +30,7 @@ from kvorum.cli.framework.common_options import (
     W,
     connect_to,
 )
+from kvorum.cli.framework.error_handling import NotFound
 from kvorum.cli.framework.output import YELLOW, Styled, out, typed_bytes
 from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE
 from kvorum.cli.framework.stdio import OutputLost
@@ -57,7 +58,10 @@ def trace_get(
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         trace = client.trace(record.table, key, sort_key=sort_key, needed=r)
-        _show(record, trace, client.topology)
+        try:
+            _show(record, trace, client.topology)
+        except NotFound as error:
+            raise with_sort_keys_note(error, client, record) from None
 
 
 def trace_put(

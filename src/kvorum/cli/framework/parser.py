@@ -16,7 +16,7 @@ names the offending text, the problem and, if possible, the likely correction.
 
 import os
 import re
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Sequence
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin
 
@@ -197,7 +197,7 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
         else:
             name, text = _split_option(word, options)
             if name not in options:
-                raise _no_such_option(name, parameters, options)
+                raise _no_such_option(command, name, options)
             parameter, on = options[name]
             if parameter.type is bool:
                 if text is not None:
@@ -244,10 +244,27 @@ def _split_option(word: str, options: Container[str]) -> tuple[str, str | None]:
 
 
 def _no_such_option(
-    name: str, parameters: Iterable[Parameter], options: Collection[str]
+    command: Callable[..., object], name: str, options: Collection[str]
 ) -> NoSuchOption:
-    dash_hint = "" if all(parameter.options for parameter in parameters) else _DASH_HINT
+    if name in _permanent_options(command):
+        return NoSuchOption(
+            f"{name} cannot be changed, because the type of a table is permanent. Create another "
+            "table with `kvorum table create`, and copy the records to it, for example with "
+            "`kvorum export` and `kvorum import`"
+        )
+    dash_hint = "" if all(parameter.options for parameter in parameters_of(command)) else _DASH_HINT
     return NoSuchOption(f"there is no option {name}{nearest(name, options) or dash_hint}")
+
+
+def _permanent_options(command: Callable[..., object]) -> list[str]:
+    """Return the options that only a new table accepts, if the command changes a table."""
+    # Imported here, so that other commands start faster.
+    from kvorum.model.table_options import FIXED_AT_CREATION, TableChanges, TableOptions
+
+    if TableChanges not in groups_of(command).values():
+        return []
+    fixed = (setting for setting in _settings_of(TableOptions) if setting.name in FIXED_AT_CREATION)
+    return [name for setting in fixed for name in setting.options]
 
 
 def nearest(word: str, known: Collection[str]) -> str:
