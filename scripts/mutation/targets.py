@@ -111,8 +111,12 @@ SAFETY: Final = {
         [
             *_functions(
                 "client/locks/lease.py",
-                "remaining_us has_ended check _take _payload_if_free _time_to_takeover _write _put "
-                "_adopt _time_to_renewal _renew",
+                "_take _payload_if_free _time_to_takeover _write _put _renew",
+            ),
+            *_functions("client/locks/lease_puts.py", "is_own begin_from adopt to_hold on_stored"),
+            *_functions(
+                "client/locks/tenure.py",
+                "_is_forked _has_run_out remaining_us has_ended check _extend _time_to_renewal",
             ),
             *_functions("client/locks/lock.py", "_lease token is_held check owned"),
             "client/locks/observed_versions.py::unchanged_for_us",

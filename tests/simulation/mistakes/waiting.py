@@ -4,12 +4,13 @@ import msgspec
 
 from kvorum.base.backoff import doubled_pause_us
 from kvorum.client.locks.lease import Lease
+from kvorum.client.locks.lease_puts import LeasePuts, record_in
 from kvorum.client.locks.lock import Lock
 from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.client.runtime.turns import Turn
 from kvorum.features.locks.watch import KeyWatches
 from kvorum.features.table_activity import TableActivity
-from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord
+from kvorum.model.lease_record import QUEUE_AFTER_US
 from kvorum.protocol.peers.queries import PeerQueries
 from tests.support.api_model import clients
 
@@ -35,16 +36,12 @@ def set_changes_poll_for_their_turn(patch):
 
 def takeover_keeps_dead_waiters(patch):
     """Every waiter joins the queue in the record, and only its turn removes it."""
-    take, wait = Lease._take, Lease._wait
+    begin_from, wait = LeasePuts.begin_from, Lease._wait
 
-    def keep_the_queue(self, found, payload):
-        own_ids = self._own_ids
+    def keep_the_queue(self, found):
+        begin_from(self, found)
         if found:
-            self._own_ids = [*own_ids, LeaseRecord.decode(found.data[0]).holder]
-        try:
-            return take(self, found, payload)
-        finally:
-            self._own_ids = own_ids
+            self.record = self.record._replace(waiters=self._others_in(record_in(found)))
 
     def join_in_any_case(self, found, deadline):
         queue_in_us = deadline.began + QUEUE_AFTER_US - self._runtime.now()
@@ -54,7 +51,7 @@ def takeover_keeps_dead_waiters(patch):
         self._is_first = True
         return found
 
-    patch.setattr(Lease, "_take", keep_the_queue)
+    patch.setattr(LeasePuts, "begin_from", keep_the_queue)
     patch.setattr(Lease, "_wait", join_in_any_case)
 
 

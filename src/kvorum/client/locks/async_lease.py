@@ -8,35 +8,26 @@ lease whose holder has died ends in one of two ways:
 - The nodes let the record expire, but only after an additional allowance for the skew of their
   clocks. A payload must survive for the next holder, so a record with a payload does not expire.
 
-The holder counts the time to live from the moment at which it *sent* its last successful write, and
-subtracts a margin for clock errors. It therefore gives up before another process can take over.
-
-The lease of a lock (``has_queue``) is granted in order. Its waiters stand in a line at a node,
-which tells only the first of them about a release (``features/locks/lock_line.py``). A client that
-waits at another node, or does not wait at all, could still be faster again and again. So after a
-while, the first waiter adds itself to a queue in the record. A release then names it as the holder
-for a short time. That grants nothing until the waiter has written the record itself, but it keeps
-others out, also older clients.
-
-A client that takes the lease over from a dead holder or waiter discards the queue, because the
-other waiters may have died too. The waiters that are alive join the queue again.
+``tenure.py`` says how long the holder may rely on the lease, and ``lease_puts.py`` builds the puts,
+including those of the queue of waiters. This module sends the requests, and waits between them.
 """
 
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvorum.base.backoff import Backoff
-from kvorum.base.durations import LOCK_EXPIRY_MARGIN, LONG_POLL
+from kvorum.base.durations import LONG_POLL
 from kvorum.client.api.async_table_methods import AsyncTableCalls
-from kvorum.client.arguments import BYTES, PutOptions, absent_context
+from kvorum.client.arguments import BYTES
+from kvorum.client.locks.lease_puts import LeasePuts, record_in
 from kvorum.client.locks.renewal import AsyncRenewal
+from kvorum.client.locks.tenure import Phase, Tenure
 from kvorum.client.ops import control_requests, requests
-from kvorum.client.results import Found, Stored, live_versions
+from kvorum.client.results import Found, Stored
 from kvorum.client.runtime.call_deadline import OUTAGE_AFTER_US, UNLIMITED_US, CallDeadline
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -44,30 +35,22 @@ from kvorum.errors import (
     BadRequest,
     Conflict,
     KvorumError,
-    LockLost,
     NoNodeReachable,
     QuorumNotMet,
     UnknownTable,
 )
-from kvorum.model.lease_record import LONGEST_WAIT_US, QUEUE_AFTER_US, RESERVED, LeaseRecord
+from kvorum.model.lease_record import LONGEST_WAIT_US, QUEUE_AFTER_US, LeaseRecord
 from kvorum.model.quorum import Resolution
-from kvorum.model.table_options import LONGEST_TTL_SECONDS, TableOptions
-from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
+from kvorum.model.table_options import TableOptions
 from kvorum.wire.messages.changes import BEHIND, FREE
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.async_interface import AsyncRuntime
 
 T = TypeVar("T")
-RENEWALS_PER_TTL: Final = 3
-# Timers stop while the machine is suspended, so a holder compares the clock at least this often.
-RENEWAL_CHECK_US: Final = 1_000_000
-CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth of the time to live.
 # The pauses stay short, so that a renewal has many attempts before it is late.
 LEASE_PAUSE_MAX_US: Final = 200_000
 QUEUE_PAUSE_US: Final = 10_000  # The first pause after a conflicting write of the queue.
-WAITERS_MAX: Final = 100
-HANDOVER_US: Final = 2 * LONGEST_WAIT_US  # How long the lease is reserved for the first waiter.
 RELEASE_TIMEOUT_US: Final = 3_000_000  # Kept short, so that an outage does not delay a shutdown.
 ABSENT: Final[Found[bytes]] = Found([], b"", 0, 0, ())
 # A context becomes invalid if the table is dropped and another process creates it again.
@@ -78,11 +61,7 @@ ACQUIRE_RETRIES_ON: Final = (*TRANSIENT_ERRORS, *TABLE_DROPPED)
 logger: Final = logging.getLogger("kvorum.locks")
 
 
-def _record_in(found: Found[bytes]) -> LeaseRecord | None:
-    return LeaseRecord.decode(found.data[0]) if found else None
-
-
-class AsyncLease:
+class AsyncLease(Tenure):
     """The exclusive right to a key, renewed in the background until it is released or lost.
 
     An object stands for one acquisition. To acquire the lease again, create a new object.
@@ -105,57 +84,24 @@ class AsyncLease:
 
         If ``predecessor`` has ended but is still in the record, this lease need not wait for it.
         """
+        super().__init__(key, ttl_us, runtime)
         self.table = table
-        self.key = key
-        self.payload = b""  # After ``acquire``, the payload that the previous holder has left.
-        self.token = 0  # The index of the write that acquired the lease.
         self.other_holder = ""  # The description of the holder that ``acquire`` last waited for.
-        self.loss: str | None = None  # Why the lease was lost, once that has been noticed.
-        self._sort_key = sort_key
         self._runtime = runtime
-        self._ttl_us = ttl_us
-        self._description = description
         self._on_lost = on_lost
-        self._holder = runtime.draw_id().hex()
-        self._own_ids = [self._holder]
-        if predecessor is not None and predecessor.has_ended:
-            self._own_ids.append(predecessor._holder)
-        self._process = os.getpid()
+        record = LeaseRecord(runtime.draw_id().hex(), description, ttl_us, b"")
+        ended = predecessor._puts.record.holder if predecessor and predecessor.has_ended else None
+        self._puts: LeasePuts = LeasePuts(table, key, sort_key, record, has_queue, ended)
         self._renewal = AsyncRenewal(runtime)
-        self._has_queue = has_queue
-        self._waiters: tuple[str, ...] = ()  # The other waiters in the record with ``_context``.
-        self._write_count = 0
-        self._context = b""
-        self._valid_until = 0
-        self._is_released = False
-        self._may_be_stored = False  # Whether a write to acquire the lease may have been applied.
         self._deadline = CallDeadline(runtime, None)  # Of the current acquisition or release.
         self._mark: int | None = control_requests.NO_MARK
         self._is_first = False  # Whether no other waiter was ahead in the node's line.
         self._was_contended = False  # Whether the lease was found to be held by somebody else.
 
     @property
-    def remaining_us(self) -> int:
-        """How long the lease remains valid without another renewal; 0 if it is not held."""
-        if self._is_released or self._process != os.getpid():
-            return 0
-        if self.token and self.loss is None and self._runtime.lease_now() >= self._valid_until:
-            self.loss = "it could not be renewed within its time to live"
-        return 0 if self.loss else max(0, self._valid_until - self._runtime.lease_now())
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the lease was released, or is known to be lost."""
-        return self._is_released or self.loss is not None
-
-    def check(self) -> None:
-        """Raise ``LockLost`` unless the lease is held. This sends no request."""
-        if not self.remaining_us:
-            raise self._lost_error()
-
-    def _lost_error(self) -> LockLost:
-        state = f"was lost, because {self.loss}" if self.loss else "is not held"
-        return LockLost(f"the lock {self.key!r} {state}; another process may hold it now")
+    def payload(self) -> bytes:
+        """After ``acquire``, the payload that the previous holder has left."""
+        return self._puts.record.payload
 
     async def _run(self, request: requests.Request[T], wait_us: int = 0) -> T:
         self._deadline.apply(request, wait_us)
@@ -164,10 +110,8 @@ class AsyncLease:
         return result
 
     async def _read(self) -> Found[bytes]:
-        get, began = (
-            requests.make_get(self.table, self.key, self._sort_key, None, None),
-            self._runtime.now(),
-        )
+        get = requests.make_get(self.table, self.key, self._puts.sort_key, None, None)
+        began = self._runtime.now()
         found: Found[bytes] = await self._run(get)
         self._deadline.note_read(self._runtime.now() - began)
         return found
@@ -190,10 +134,11 @@ class AsyncLease:
             return await self._acquire_with_retries(deadline)
         except BaseException as error:
             is_timeout = isinstance(error, TRANSIENT_ERRORS) and deadline.has_cut_last_attempt
-            if self._may_be_stored:
+            if self._phase is not Phase.UNWRITTEN:
                 # If the lease was already acquired, mark it as released, which stops its renewals.
                 # If it was not, this object stays usable for another attempt.
-                self._is_released = self.token != 0
+                if self._phase is Phase.ACQUIRED:
+                    self._phase = Phase.RELEASED
                 await self._clean_up(deadline)
             if not is_timeout:
                 raise
@@ -254,7 +199,7 @@ class AsyncLease:
             is_waiting = deadline.wait_left_us() > 0
             may_join = self._is_first and runtime.now() >= join_at
             try:
-                if self._has_queue and (may_join or not is_waiting):
+                if self._puts.has_queue and (may_join or not is_waiting):
                     await self._queue(found, is_waiting)
             except Conflict:
                 # Pause, so that many waiters cannot keep the holder from renewing its lease.
@@ -301,42 +246,37 @@ class AsyncLease:
 
         Raises ``Conflict`` if the record has changed since it was found.
         """
-        record = _record_in(found)
-        is_own_turn = record is not None and record.holder in self._own_ids
-        self._context = found.context if found else absent_context(None)
-        self._waiters = self._other_waiters(found) if is_own_turn else ()
-        self._may_be_stored = True
+        self._puts.begin_from(found)
+        self._phase = Phase.ATTEMPTED
         timeout_us = max(1, min(self._runtime.timeout_us, self._deadline.limit_left_us))
         self._deadline.note_request()
         stored = await self._renewal.shielded(partial(self._put, payload, timeout_us))
-        if self._runtime.lease_now() >= self._valid_until:
+        if self._has_run_out:
             return False
-        self.token = stored.index
+        self.token, self._phase = stored.index, Phase.ACQUIRED
         self._renewal.start(self._renew, self._time_to_renewal())
         return True
 
     async def _wait(self, found: Found[bytes], deadline: CallDeadline) -> Found[bytes]:
         """Wait until another attempt may succeed, and return the record's state."""
-        record, wait = _record_in(found), LONGEST_WAIT_US
-        if record is not None and self._has_queue:
+        record, wait = record_in(found), LONGEST_WAIT_US
+        if record is not None and self._puts.has_queue:
             wait = self._time_to_takeover(record, found)
         wait = max(1, deadline.wait_left_us(wait))
-        if self._has_queue:
+        if self._puts.has_queue:
             return await self._wait_in_line(wait)
         table = AsyncTableCalls(self._runtime, self.table, BYTES)
-        return await table.wait(self.key, found, wait / 1_000_000, sort_key=self._sort_key)
+        return await table.wait(self.key, found, wait / 1_000_000, sort_key=self._puts.sort_key)
 
     async def _wait_in_line(self, wait_us: int, follows_release: bool = False) -> Found[bytes]:
-        waited_us = self._runtime.now() - self._deadline.began
+        waiter, waited_us = self._puts.record.holder, self._runtime.now() - self._deadline.began
         wait_us = min(wait_us, LONG_POLL.us)
         # A node that keeps no line for the lock responds when the key's marker has changed. Each
         # marker is older than the read that follows it, so no write is missed.
-        response = await self._run(
-            control_requests.make_lock_wait_request(
-                self.table, self.key, self._mark, wait_us, self._holder, waited_us, follows_release
-            ),
-            wait_us,
+        request = control_requests.make_lock_wait_request(
+            self.table, self.key, self._mark, wait_us, waiter, waited_us, follows_release
         )
+        response = await self._run(request, wait_us)
         self._mark, self._is_first = response.mark, response.advice != BEHIND
         return ABSENT if response.advice == FREE else await self._read_or_create_table()
 
@@ -345,25 +285,11 @@ class AsyncLease:
 
         Raises ``Conflict`` if the record has changed since it was found.
         """
-        record = _record_in(found)
-        if record is None or is_waiting == (self._holder in record.waiters):
-            return
-        waiters = self._other_waiters(found)
-        if is_waiting:
-            if not record.renewal or len(waiters) >= WAITERS_MAX:
-                return
-            waiters = (*waiters, self._holder)
-            self._may_be_stored = True
-        # The record keeps its expiry, so that waiters do not prolong the lease of a dead holder.
-        options = PutOptions(retry=True, ttl=ABSOLUTE_EXPIRY + live_versions(found)[0].expiry)
-        value = record._replace(waiters=waiters).encode()
-        put = requests.make_put(self.table, self.key, value, found.context, self._sort_key, options)
-        put.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
-        await self._run(put)
-
-    def _other_waiters(self, found: Found[bytes]) -> tuple[str, ...]:
-        record = _record_in(found)
-        return tuple(each for each in record.waiters if each != self._holder) if record else ()
+        if put := self._puts.to_queue(found, is_waiting):
+            if is_waiting:
+                self._phase = Phase.ATTEMPTED
+            put.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
+            await self._run(put)
 
     def _payload_if_free(self, found: Found[bytes]) -> bytes | None:
         """Return the payload to take over, or None if another process holds the lease."""
@@ -373,7 +299,7 @@ class AsyncLease:
         if record is None:
             return None  # The application has locked the key with a put of its own.
         # The holder is this object if the response to an earlier attempt was lost.
-        if not record.holder or record.holder in self._own_ids:
+        if not record.holder or self._puts.is_own(record.holder):
             return record.payload
         self.other_holder = record.description
         return record.payload if self._time_to_takeover(record, found) <= 0 else None
@@ -412,7 +338,7 @@ class AsyncLease:
             try:
                 stored = await self._put(payload, min(remaining, self._runtime.timeout_us))
             except Conflict as conflict:
-                if not self._adopt(conflict.found):
+                if not self._puts.adopt(conflict.found):
                     self.loss = "it has expired, or another process has taken or deleted it"
             except TRANSIENT_ERRORS as error:
                 last_error = error
@@ -424,42 +350,13 @@ class AsyncLease:
         raise self._lost_error() from last_error
 
     async def _put(self, payload: bytes, timeout_us: int) -> Stored[bytes]:
-        self._write_count += 1
-        renewal = self._write_count if self._has_queue else 0
-        record = LeaseRecord(
-            self._holder, self._description, self._ttl_us, payload, renewal, self._waiters
-        )
-        expiry_us = min(self._ttl_us + LOCK_EXPIRY_MARGIN.us, LONGEST_TTL_SECONDS * 1_000_000)
-        options = PutOptions(retry=True, ttl=0 if payload else expiry_us)
-        put = requests.make_put(
-            self.table, self.key, record.encode(), self._context, self._sort_key, options
-        )
+        put = self._puts.to_hold(payload)
         put.timeout = timeout_us
         sent_at = self._runtime.lease_now()
         stored: Stored[bytes] = await self._runtime.run(put)
-        self._context = stored.context
-        self.payload = payload
-        self._valid_until = sent_at + self._ttl_us - self._ttl_us // CLOCK_MARGIN_DIVISOR
+        self._puts.on_stored(payload, stored.context)
+        self._extend(sent_at)
         return stored
-
-    def _adopt(self, found: Found[bytes]) -> bool:
-        """Continue from ``found`` if it names this holder.
-
-        A waiter has then changed the queue, or the response to a write of this holder was lost.
-        """
-        record = _record_in(found)
-        if record is None or record.holder != self._holder:
-            return False
-        self._context = found.context
-        self.payload = record.payload
-        self._waiters = self._other_waiters(found)
-        return True
-
-    def _time_to_renewal(self) -> int:
-        """Return 0 if a renewal is due, and otherwise how long to pause before checking again."""
-        sent_at = self._valid_until + self._ttl_us // CLOCK_MARGIN_DIVISOR - self._ttl_us
-        due_at = sent_at + self._ttl_us // RENEWALS_PER_TTL
-        return max(0, min(due_at - self._runtime.lease_now(), RENEWAL_CHECK_US))
 
     async def _renew(self) -> int | None:
         """Renew the lease if that is due. Returns the time until the next check, or None."""
@@ -469,7 +366,7 @@ class AsyncLease:
                 if not self._time_to_renewal():
                     await self._write(self.payload)
         except KvorumError as error:
-            if self._is_released:
+            if self._phase is Phase.RELEASED:
                 return None
             self.loss = self.loss or f"its renewal failed: {error}"
             logger.warning("the lock %r was lost, because %s", self.key, self.loss)
@@ -486,10 +383,10 @@ class AsyncLease:
         A failure is only logged, because the lease then ends after its time to live. If the lease
         turns out to have been lost, ``loss`` says why. A forked child releases nothing.
         """
-        if not self.token or self._is_released or self._process != os.getpid():
+        if self._phase is not Phase.ACQUIRED or self._is_forked:
             return
         was_held = self.remaining_us > 0
-        self._is_released = True
+        self._phase = Phase.RELEASED
         call = CallDeadline(self._runtime, 0, self._runtime.timeout_us)
         try:
             await self._renewal.stop()
@@ -498,7 +395,7 @@ class AsyncLease:
                 self._deadline = CallDeadline(self._runtime, 0, limit_us)
                 if not await self._clear() and was_held:
                     self.loss = "it has expired, or another process has taken or deleted it"
-            if self._has_queue:
+            if self._puts.has_queue:
                 self._runtime.observed_leases.note_release(
                     self.table, self.key, self._runtime.now(), self._was_contended
                 )
@@ -516,7 +413,7 @@ class AsyncLease:
         self._deadline = CallDeadline(self._runtime, 0, RELEASE_TIMEOUT_US)
         try:
             found = await self._read()
-            while not self._adopt(found):
+            while not self._puts.adopt(found):
                 try:
                     await self._queue(found, False)
                     return
@@ -533,30 +430,11 @@ class AsyncLease:
 
     async def _clear(self) -> bool:
         """Remove this holder from the record. Returns False if the record is no longer its own."""
-        options = PutOptions(retry=True)
         while True:
-            request: requests.Put[Any]
-            if self.payload:
-                value = LeaseRecord("", "", 0, self.payload).encode()
-                request = requests.make_put(
-                    self.table, self.key, value, self._context, self._sort_key, options
-                )
-            elif self._waiters:
-                first, others = self._waiters[0], self._waiters[1:]
-                value = LeaseRecord(first, "", HANDOVER_US, b"", RESERVED, others).encode()
-                # If the waiter is gone, another one takes over before the queue expires.
-                expiring = PutOptions(retry=True, ttl=HANDOVER_US + 2 * LONGEST_WAIT_US)
-                request = requests.make_put(
-                    self.table, self.key, value, self._context, self._sort_key, expiring
-                )
-            else:
-                request = requests.make_delete(
-                    self.table, self.key, self._context, self._sort_key, options
-                )
             try:
-                await self._run(request)
+                await self._run(self._puts.to_free())
             except Conflict as conflict:
-                if not self._adopt(conflict.found):
+                if not self._puts.adopt(conflict.found):
                     return False
             else:
                 return True

@@ -5,7 +5,7 @@ line that is lost, or that follows a lagging replica, can cost time but never yi
 
 Waiters are ordered by how long they have waited, which each of their requests states. The first
 waiter watches the holder, and may join the queue in the lock's record, which reserves the lock
-against clients that wait elsewhere (``client/locks/async_lease.py``). The others send one request
+against clients that wait elsewhere (``client/locks/lease_puts.py``). The others send one request
 for each long poll.
 
 A waiter whose connection has closed is skipped. If the lock stays unused because a waiter has gone
@@ -14,6 +14,7 @@ silently, all waiters are woken once. That removes all who have gone, and the ot
 
 from bisect import bisect_left, insort
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
@@ -50,6 +51,29 @@ class _Waiter(NamedTuple):
     request: OpenRequest
 
 
+class _State(Enum):
+    FREE = auto()
+    RESERVED = auto()  # For the waiter that the record names as its holder.
+    TAKEN = auto()  # Also if the record is damaged, or is not a lease.
+
+
+class _Lock(NamedTuple):
+    """A lock as this replica has it."""
+
+    state: _State
+    stored: bytes | None = None
+    record: LeaseRecord | None = None
+
+
+def _lock_in(stored: bytes | None, wall: int) -> _Lock:
+    values = alive_values(record_of(stored), wall) if stored else []
+    if not values:
+        return _Lock(_State.TAKEN if stored == b"" else _State.FREE, stored)
+    record = LeaseRecord.decode(values[0].data)
+    is_reserved = record is not None and record.renewal == RESERVED
+    return _Lock(_State.RESERVED if is_reserved else _State.TAKEN, stored, record)
+
+
 class LockLine:
     """Decides when the watches of one lock's waiters end, and with which advice."""
 
@@ -60,10 +84,7 @@ class LockLine:
         self._line: list[_Waiter] = []
         self._arrivals = 0
         self._used_at = core.env.now
-        # The stored record, and whether it had a value, at the last review.
-        self._reviewed: tuple[bytes | None, bool] | None = None
-        self._is_free = False
-        self._record: LeaseRecord | None = None
+        self._lock = _Lock(_State.TAKEN)  # At the last review.
         # Whether somebody was woken to take the lock in its current state.
         self._is_offered = False
         self._offered_to = ""  # The waiter that was last told that the lock is free.
@@ -116,18 +137,14 @@ class LockLine:
                 work()
 
     def _review(self) -> None:
-        stored = self._core.records.get(self._key)
-        values = alive_values(record_of(stored), self._core.env.wall) if stored else []
-        if self._reviewed != (stored, bool(values)):
-            self._reviewed = (stored, bool(values))
-            is_damaged = stored == b""
-            record = LeaseRecord.decode(values[0].data) if values else None
-            self._on_change(record, is_free=not values and not is_damaged)
+        before = self._lock
+        self._lock = _lock_in(self._core.records.get(self._key), self._core.env.wall)
+        if self._lock != before:
+            self._on_change(before.record, self._lock.record)
         if not self._is_offered:
             self._offer()
 
-    def _on_change(self, record: LeaseRecord | None, is_free: bool) -> None:
-        before, self._record, self._is_free = self._record, record, is_free
+    def _on_change(self, before: LeaseRecord | None, record: LeaseRecord | None) -> None:
         if record is not None:
             has_same_holder = before is not None and before.holder == record.holder
             if before and has_same_holder and 0 != before.renewal == record.renewal:
@@ -135,7 +152,7 @@ class LockLine:
             own = self._watches_of(record.holder)
             if not (has_same_holder or own or record.holder == self._offered_to):
                 self._plain_since = max(self._plain_since, self._core.env.now)
-            if record.renewal != RESERVED:
+            if self._lock.state is _State.TAKEN:
                 for waiter in own:  # The holder has left these behind, as when it changed nodes.
                     self._end(waiter, BEHIND)
                 self._note_return(record.holder)
@@ -145,9 +162,8 @@ class LockLine:
 
     def _offer(self) -> None:
         """Wake the waiter that may take the lock, if the lock is free or reserved."""
-        record, first = self._record, self._first()
-        is_reserved = record is not None and record.renewal == RESERVED
-        if first is None or not (self._is_free or is_reserved):
+        record, first = self._lock.record, self._first()
+        if first is None or self._lock.state is _State.TAKEN:
             return
         if not self._unclaimed.is_running:
             self._unclaimed.start(UNCLAIMED_US)
@@ -170,7 +186,7 @@ class LockLine:
     def _on_settled(self) -> None:
         first = self._first()
         assert first is not None
-        if self._is_free:
+        if self._lock.state is _State.FREE:
             # The plain watches have not used their turn. They may only be observing the lock.
             self._plain_since = self._core.env.now + QUEUE_AFTER_US
             self._end(first, FREE)

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 import kvorum
-from kvorum.client.locks.lease import HANDOVER_US
+from kvorum.client.locks.lease_puts import HANDOVER_US
 from kvorum.features.locks.lock_line import UNCLAIMED_US
 from kvorum.features.locks.watch import KeyWatches
 from kvorum.model.lease_record import QUEUE_AFTER_US, LeaseRecord

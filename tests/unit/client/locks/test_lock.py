@@ -296,9 +296,9 @@ def test_payload_survives_a_release_and_a_crash(cluster, client):
 def test_lease_continues_after_a_write_whose_response_was_lost(client):
     lease = Lease(client.runtime, LEASES, "worker", 30 * SECOND)
     lease.acquire()
-    context = lease._context
+    context = lease._puts.context
     lease.write(b"one")
-    lease._context = context
+    lease._puts.context = context
     lease.write(b"two")
     lease.release()
     assert lease.loss is None
