@@ -171,15 +171,8 @@ def connect(
 
     client_class: type[Client] = made_by.get(Client, Client)
     spans = _spans(tracing)
-    client = client_class(
-        _nodes(addresses),
-        timeout_seconds=timeout_seconds,
-        only_given=only_given,
-        software=f"kvorum {__version__}",
-        secure=_secure_file(secure),
-        zone=_zone(zone),
-        region=_region(region),
-    )
+    options = _options(timeout_seconds, only_given, secure, zone, region)
+    client = client_class(_nodes(addresses), **options)
     if spans is not None:
         spans.instrument(client.runtime)
     return client
@@ -204,15 +197,8 @@ def aconnect(
 
     client_class: type[AsyncClient] = made_by.get(AsyncClient, AsyncClient)
     spans = _spans(tracing)
-    client = client_class(
-        _nodes(addresses),
-        timeout_seconds=timeout_seconds,
-        only_given=only_given,
-        software=f"kvorum {__version__}",
-        secure=_secure_file(secure),
-        zone=_zone(zone),
-        region=_region(region),
-    )
+    options = _options(timeout_seconds, only_given, secure, zone, region)
+    client = client_class(_nodes(addresses), **options)
     if spans is not None:
         spans.instrument_async(client.runtime)
     return client
@@ -226,20 +212,25 @@ def _nodes(addresses: str | list[str] | None) -> str | list[str]:
     return bare(os.environ.get("KVORUM_NODES", "")) or DEFAULT_NODES
 
 
-def _zone(zone: str | None) -> str:
-    if zone is None:
-        return bare(os.environ.get("KVORUM_ZONE", ""))
-    if not isinstance(zone, str):
-        raise BadRequest(f"zone must be the name of a zone, as a str, not {zone!r}")
-    return zone
+def _options(
+    timeout_seconds: float, only_given: bool, secure: str | None, zone: object, region: object
+) -> dict[str, Any]:
+    return {
+        "timeout_seconds": timeout_seconds,
+        "only_given": only_given,
+        "software": f"kvorum {__version__}",
+        "secure": bare(os.environ.get("KVORUM_SECURE", "")) if secure is None else secure,
+        "zone": _place("zone", zone, "KVORUM_ZONE"),
+        "region": _place("region", region, "KVORUM_REGION"),
+    }
 
 
-def _region(region: str | None) -> str:
-    if region is None:
-        return bare(os.environ.get("KVORUM_REGION", ""))
-    if not isinstance(region, str):
-        raise BadRequest(f"region must be the name of a region, as a str, not {region!r}")
-    return region
+def _place(kind: str, name: object, variable: str) -> str:
+    if name is None:
+        return bare(os.environ.get(variable, ""))
+    if not isinstance(name, str):
+        raise BadRequest(f"{kind} must be the name of a {kind}, as a str, not {name!r}")
+    return name
 
 
 def _spans(tracing: object) -> "Spans | None":
@@ -261,10 +252,6 @@ def _spans(tracing: object) -> "Spans | None":
             "tracing off"
         ) from error
     return Spans(None if tracing is True else tracing, __version__)
-
-
-def _secure_file(file: str | None) -> str:
-    return bare(os.environ.get("KVORUM_SECURE", "")) if file is None else file
 
 
 __all__ = [

@@ -17,10 +17,10 @@ from kvorum.model.records.stored_record import is_damaged, record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.model.trigger_state import STATE_TABLES, state_key
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.requests.local_get import LocalChannel
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import DEFAULT, READ_FIRST, TOMBSTONE, PutRequest, put_frame
 from kvorum.wire.framing import LENGTH_BYTES
@@ -28,26 +28,13 @@ from kvorum.wire.framing import LENGTH_BYTES
 TABLES_PER_INTERVAL: Final = 8  # The number of dropped tables that are checked in a probe interval.
 
 
-class _Deletes(ClientChannel):
-    """Discards the responses to deletes. A record that is still there is found in the next turn."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        # Pose as a forwarding node, so that the metrics do not count the deletes as client
-        # requests.
-        self.forwards = True
-
-    @override
-    def send(self, frame: bytes) -> None:
-        pass
-
-
 class TriggerCleanup(Feature):
     """Makes the state of triggers disappear with their table."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._deletes = _Deletes()
+        # The responses do not matter, because a remaining record is found in the next turn.
+        self._deletes = LocalChannel(lambda response: None)
         # The ids of the dropped tables to check. They are taken from the end of the list.
         self._due: list[bytes] = []
         # The unfinished scans, each with the id of the table that it reads and the partition key.

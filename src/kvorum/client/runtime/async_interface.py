@@ -39,10 +39,6 @@ class AsyncRuntime(AsyncPauses):
         """
 
     @abstractmethod
-    def release(self, puts: Iterable[requests.Put[Any]]) -> None:
-        """Declare that these puts will not be resent, so that nodes can forget their ids."""
-
-    @abstractmethod
     async def close(self) -> None:
         """Close all connections. Pending requests fail."""
 

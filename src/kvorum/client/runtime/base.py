@@ -24,10 +24,12 @@ from kvorum.errors import Overloaded
 from kvorum.model.cluster.regions import view_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from threading import Event
 
     from kvorum.client.core.routing import Routes
     from kvorum.client.core.session import ClientSession
+    from kvorum.client.ops.requests import Put
     from kvorum.client.runtime.turns import Turns
     from kvorum.model.cluster.topology import Topology
     from kvorum.wire.messages import Message
@@ -86,6 +88,10 @@ class BaseRuntime(ABC):
         """Return whether all nodes to which the client is connected handle a type of request."""
         connections = list(self.routes.connections)  # Another thread may change the list.
         return all(connection.handles(kind) for connection in connections if connection.ready)
+
+    @abstractmethod
+    def release(self, puts: Iterable[Put[Any]]) -> None:
+        """Declare that these puts will not be resent, so that nodes can forget their ids."""
 
     @abstractmethod
     def draw_id(self) -> bytes:

@@ -36,10 +36,6 @@ class Runtime(Pauses):
         """
 
     @abstractmethod
-    def release(self, puts: Iterable[requests.Put[Any]]) -> None:
-        """Declare that these puts will not be resent, so that nodes can forget their ids."""
-
-    @abstractmethod
     def close(self) -> None:
         """Close all connections. Pending requests fail."""
 

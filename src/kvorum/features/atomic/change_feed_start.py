@@ -18,13 +18,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvorum.base.overrides import override
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import Value
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import OpenRequest
+from kvorum.protocol.requests.local_get import LocalChannel
 from kvorum.wire.client_frames import (
     DEFAULT,
     GET_OK_HEAD_BYTES,
@@ -40,27 +39,6 @@ UNREACHABLE_INDEX: Final = 1 << 62  # An index that no log ever reaches.
 LEADERS_AT_ONCE: Final = 128
 
 
-class _LeaderResponse(ClientChannel):
-    """Receives a leader's response to ``ask_leader``."""
-
-    def __init__(self, core: Core, on_result: Callable[[int | None], None]) -> None:
-        super().__init__()
-        # Mark the query to the leader as forwarded, so that the metrics do not count the query as a
-        # client's request.
-        self.forwards = True
-        self._core = core
-        self._on_result = on_result
-
-    @override
-    def send(self, frame: bytes) -> None:
-        payload, index = frame[LENGTH_BYTES:], None
-        if payload[0] == GET_OK:
-            _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
-            value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
-            index = parse_log_key(decode_scan_result(value.data).start)[1] - 1
-        self._core.timers.at(self._core.env.now, partial(self._on_result, index))
-
-
 def ask_leader(
     core: Core, table_id: bytes, partition: int, start: int, on_result: Callable[[int | None], None]
 ) -> None:
@@ -68,10 +46,19 @@ def ask_leader(
 
     ``on_result`` is called after this function has returned, with None if no leader has responded.
     """
+
+    def on_response(payload: bytes) -> None:
+        index = None
+        if payload[0] == GET_OK:
+            _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
+            value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
+            index = parse_log_key(decode_scan_result(value.data).start)[1] - 1
+        core.timers.at(core.env.now, partial(on_result, index))
+
     low = log_key(partition, UNREACHABLE_INDEX if start == NOW else 1)
     high = log_key(partition, UNREACHABLE_INDEX + 1)
     frame = get_frame(0, LEADER_SCAN, table_id, low, high, 0, DEFAULT)
-    core.kinds[Resolution.ATOMIC].on_request(_LeaderResponse(core, on_result), frame[LENGTH_BYTES:])
+    core.kinds[Resolution.ATOMIC].on_request(LocalChannel(on_response), frame[LENGTH_BYTES:])
 
 
 def _position_before(response: ChangesAnswer) -> list[int]:

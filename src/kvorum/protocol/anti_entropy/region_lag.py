@@ -14,7 +14,7 @@ last report.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from kvorum.base.durations import CURRENT_LAG, REGION_CONFIRMATION
 from kvorum.protocol.anti_entropy.comparison import Comparison
@@ -25,10 +25,6 @@ from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
-
-if TYPE_CHECKING:
-    from kvorum.protocol.anti_entropy.sessions import AntiEntropy
-
 
 Route = tuple[str, str]  # A source region and a target region.
 
@@ -57,10 +53,12 @@ class ReplicationLag:
         partitions: Partitions,
         catch_up: CatchUp,
         hints: Hints,
-        anti_entropy: "AntiEntropy",
+        counterparts: Callable[[int], tuple[int, ...]],
+        expedite: Callable[[Comparison], None],
     ) -> None:
         self._shared = shared
-        self._anti_entropy = anti_entropy
+        self._counterparts = counterparts
+        self._expedite = expedite
         self._partitions = partitions
         self._catch_up = catch_up
         self._hints = hints
@@ -264,16 +262,14 @@ class ReplicationLag:
         }
         return {
             partition: tuple(
-                peer
-                for peer in self._anti_entropy.counterparts(partition)
-                if peer in region_members
+                peer for peer in self._counterparts(partition) if peer in region_members
             )
             for partition in shared.ring.partitions_of(shared.me)
         }
 
     def _compare(self, number: int, peers: dict[int, tuple[int, ...]]) -> _Task:
         comparison = Comparison(peers)
-        self._anti_entropy.expedite(comparison)
+        self._expedite(comparison)
         return _Task(number, comparison.is_done, comparison)
 
     def _sync(self, number: int) -> _Task:

@@ -230,7 +230,9 @@ class AntiEntropy(Task):
         self._responder = AntiEntropyResponder(self._reader, self._on_refilling)
         self.sessions: dict[int, AntiEntropySession] = {}
         self._transfers.inflow.peers = self.sessions
-        self.lag = ReplicationLag(shared, partitions, catch_up, hints, self)
+        self.lag = ReplicationLag(
+            shared, partitions, catch_up, hints, self.counterparts, self.expedite
+        )
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
 

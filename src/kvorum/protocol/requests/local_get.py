@@ -29,22 +29,26 @@ class GetResult:
 
 def local_get(core: Core, frame: bytes, on_result: Callable[[GetResult | Refused], None]) -> None:
     """Run the get in ``frame``. ``on_result`` is called once, after this function has returned."""
-    core.requests.on_get(_Channel(core, on_result), frame[LENGTH_BYTES:])
+
+    def on_response(payload: bytes) -> None:
+        core.timers.at(core.env.now, partial(on_result, _decode(payload)))
+
+    core.requests.on_get(LocalChannel(on_response), frame[LENGTH_BYTES:])
     core.schedule_sweep()
 
 
-class _Channel(ClientChannel):
-    def __init__(self, core: Core, on_result: Callable[[GetResult | Refused], None]) -> None:
+class LocalChannel(ClientChannel):
+    """Passes on the payloads of the responses to requests that a node sends to itself."""
+
+    def __init__(self, on_response: Callable[[bytes], None]) -> None:
         super().__init__()
-        # Pose as a forwarding node, so that the metrics do not count the get as a client request.
+        # Pose as a forwarding node, so that the metrics do not count a client's request.
         self.forwards = True
-        self._core = core
-        self._on_result = on_result
+        self._on_response = on_response
 
     @override
     def send(self, frame: bytes) -> None:
-        result = _decode(frame[LENGTH_BYTES:])
-        self._core.timers.at(self._core.env.now, partial(self._on_result, result))
+        self._on_response(frame[LENGTH_BYTES:])
 
 
 def _decode(payload: bytes) -> GetResult | Refused:

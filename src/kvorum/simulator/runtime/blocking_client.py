@@ -3,17 +3,16 @@
 While a call waits, it runs the simulation's events. It must therefore not be made from an event.
 """
 
-from collections.abc import Iterable
 from typing import Any
 
 from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
-from kvorum.client.ops.requests import Call, Put
+from kvorum.client.ops.requests import Call
 from kvorum.client.runtime.interface import Runtime
 from kvorum.client.runtime.turns import Signal
 from kvorum.client.sync_client import Client
 from kvorum.simulator.progress import Progress
-from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter, SimulatedRuntimeBase
 
 
 class ClientKilled(Exception):
@@ -32,11 +31,9 @@ class BlockingClient(Client):
         self.runtime.client = self
 
 
-class KillableRuntime(Runtime):
+class KillableRuntime(SimulatedRuntimeBase, Runtime):
     def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int | Progress) -> None:
-        super().__init__(timeout)
-        self._io = io
-        self._schedule = io.world.schedule
+        super().__init__(io, timeout, "blocking")
         self._end = killed_at
 
     @property
@@ -78,24 +75,3 @@ class KillableRuntime(Runtime):
         self._schedule.run_until(min(end, self._killed_at), lambda: signal.is_set)
         if self._schedule.now >= self._killed_at:
             raise ClientKilled
-
-    @override
-    def release(self, puts: Iterable[Put[Any]]) -> None:
-        for put in puts:
-            self._io.session.release(put)
-
-    @override
-    def session(self) -> ClientSession:
-        return self._io.session
-
-    @override
-    def draw_id(self) -> bytes:
-        return self._schedule.random_for(f"blocking/{self._io.host}").randbytes(8)
-
-    @override
-    def now(self) -> int:
-        return self._schedule.now
-
-    @override
-    def lease_now(self) -> int:
-        return self.now()

@@ -1,6 +1,6 @@
 """The I/O adapter that runs a session of the real client library on the simulated network."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
@@ -10,7 +10,8 @@ from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import IoAdapter
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
-from kvorum.client.ops.requests import Request
+from kvorum.client.ops.requests import Put, Request
+from kvorum.client.runtime.base import BaseRuntime
 from kvorum.simulator.runtime.client_world import ClientWorld
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
 
@@ -110,3 +111,34 @@ class SimulatedIoAdapter(IoAdapter):
         if self._wakes_at == due:
             self._wakes_at = -1
             self.call_session(lambda session: session.advance())
+
+
+class SimulatedRuntimeBase(BaseRuntime):
+    """What the runtimes of the simulator's blocking and asyncio clients have in common."""
+
+    def __init__(self, io: SimulatedIoAdapter, timeout: int, kind: str) -> None:
+        super().__init__(timeout)
+        self._io = io
+        self._schedule = io.world.schedule
+        self._name = f"{kind}/{io.host}"
+
+    @override
+    def release(self, puts: Iterable[Put[Any]]) -> None:
+        for put in puts:
+            self._io.session.release(put)
+
+    @override
+    def session(self) -> ClientSession:
+        return self._io.session
+
+    @override
+    def draw_id(self) -> bytes:
+        return self._schedule.random_for(self._name).randbytes(8)
+
+    @override
+    def now(self) -> int:
+        return self._schedule.now
+
+    @override
+    def lease_now(self) -> int:
+        return self.now()

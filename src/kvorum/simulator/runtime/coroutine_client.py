@@ -1,15 +1,14 @@
 """Runs a coroutine of the asyncio client on the simulator's clock, without an event loop."""
 
 import types
-from collections.abc import Coroutine, Generator, Iterable
+from collections.abc import Coroutine, Generator
 from typing import Any
 
 from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
-from kvorum.client.ops.requests import Put
 from kvorum.client.runtime.async_interface import AsyncRuntime
 from kvorum.client.runtime.turns import Signal
-from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter, SimulatedRuntimeBase
 
 
 @types.coroutine
@@ -17,13 +16,11 @@ def _suspend() -> Generator[None, None, None]:
     yield
 
 
-class CoroutineClient(AsyncRuntime):
+class CoroutineClient(SimulatedRuntimeBase, AsyncRuntime):
     """One simulated application process, which can be killed at any ``await``."""
 
     def __init__(self, io: SimulatedIoAdapter, timeout: int) -> None:
-        super().__init__(timeout)
-        self._io = io
-        self._schedule = io.world.schedule
+        super().__init__(io, timeout, "coroutine")
         self._coroutine: Coroutine[None, None, None] | None = None
 
     def start(self, coroutine: Coroutine[None, None, None]) -> None:
@@ -87,24 +84,3 @@ class CoroutineClient(AsyncRuntime):
             schedule.at(end, self._resume)
         while not signal.is_set and (end is None or schedule.now < end):
             await _suspend()
-
-    @override
-    def release(self, puts: Iterable[Put[Any]]) -> None:
-        for put in puts:
-            self._io.session.release(put)
-
-    @override
-    def session(self) -> ClientSession:
-        return self._io.session
-
-    @override
-    def draw_id(self) -> bytes:
-        return self._schedule.random_for(f"coroutine/{self._io.host}").randbytes(8)
-
-    @override
-    def now(self) -> int:
-        return self._schedule.now
-
-    @override
-    def lease_now(self) -> int:
-        return self.now()
