@@ -14,11 +14,11 @@ SECOND = 1_000_000
 
 
 class RealWaits(Pauses):
-    session = draw_id = None
+    session = release = draw_id = None
 
 
 class RealAsyncWaits(AsyncPauses):
-    session = draw_id = None
+    session = release = draw_id = None
 
 
 def test_end_of_a_turn_wakes_only_the_next_waiter():
