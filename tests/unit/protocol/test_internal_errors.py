@@ -175,7 +175,7 @@ FAILING_REQUESTS = [
     ("features.read_your_writes:has_seen", get_after, InternalError),
     ("features.ranges.range_read:RangeReads._read_chunk", read_range, InternalError),
     ("features.ranges.range_read:RangePage.add_chunk", read_range, InternalError),
-    ("features.ranges.watch:KeyWatches._change_token", wait, InternalError),
+    ("features.locks.watch:KeyWatches._change_token", wait, InternalError),
     ("features.listing.key_survey:KeySurvey._ask", list_keys, InternalError),
     ("features.listing.key_scans:KeyScans._read_chunk", list_keys, InternalError),
     ("features.listing.list_keys:KeyPage._add_keys", list_keys, InternalError),
@@ -271,7 +271,7 @@ def test_exception_in_a_timer_fails_the_waiting_request(client):
     def is_polling(watches, key):
         return len(watches.requests) > 0
 
-    target = "features.ranges.watch:KeyWatches._change_token"
+    target = "features.locks.watch:KeyWatches._change_token"
     with bug(target, only_if=is_polling), pytest.raises(InternalError):
         wait(client)
     wait(client)

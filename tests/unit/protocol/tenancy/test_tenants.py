@@ -105,7 +105,7 @@ def feed_wait(node):
 @pytest.mark.parametrize(
     ("limit", "make_query"),
     [
-        ("ranges.watch.WATCHES_MAX", key_wait),
+        ("locks.watch.WATCHES_MAX", key_wait),
         ("table_activity.REQUESTS_MAX", table_wait),
         ("atomic.change_feed.WAITING_REQUESTS_MAX", feed_wait),
         ("listing.list_keys.LISTINGS_MAX", lambda _: KeysQuery(1, DEFAULT_TABLE_ID, b"", b"", 9)),
