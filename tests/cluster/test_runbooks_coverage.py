@@ -22,7 +22,6 @@ NOT_FOLLOWED = {
     "autoscaling.md: Cloud auto-scaling groups": "The tests have no cloud provider.",
     "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",
     "machines.md: *": "tests/drill/test_machines.py follows them in network namespaces.",
-    "upgrade.md: Prepare the machines of 0.4.0": "tests/drill/test_machines.py follows it.",
     "monitor.md: Prometheus": "test_prometheus.py runs Prometheus with the page's configuration.",
 }
 

@@ -163,7 +163,7 @@ def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -
 
 
 def test_manifests_with_member_script_are_upgraded_in_place(cluster: Installation) -> None:
-    """Follows the procedure in ``deploy/README.md``. The old pods run the old source code."""
+    """Follows ``deploy/early-builds.md``. The old pods run the old source code."""
     cluster.check_out("4d77673")
     shutil.copytree(cluster.folder / "deploy" / "kubernetes", cluster.folder, dirs_exist_ok=True)
     manifest, anchor = cluster.folder / "kvorum.yaml", "env: &environment\n"
