@@ -76,6 +76,7 @@ nav:
       - HTTP API: reference/http.md
       - DynamoDB API in detail: reference/dynamodb.md
       - DynamoDB checks in detail: reference/dynamodb-testing.md
+      - Failures in detail: reference/failures.md
       - Expiry and clocks: reference/expiry.md
       - Settings: reference/settings.md
       - Metrics: reference/metrics.md

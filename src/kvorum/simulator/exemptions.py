@@ -111,7 +111,7 @@ class Exemption(Enum):
     )
     # In the accident runs, an atomic key whose available owners all lack records of its partition.
     NO_COMPLETE_LEADER = Limit(
-        "operate/failures.md#if-a-refill-is-not-possible",
+        "reference/failures.md#a-damaged-node-in-raft-groups",
         "it does not lead the partitions in which it has lost records",
     )
     # The simulator gives a new disk to a node that can neither open its files nor refill itself.
@@ -211,7 +211,7 @@ class Exemption(Enum):
     )
     # A put for which only replicas with empty disks are available.
     EMPTY_REPLICAS = Limit(
-        "operate/availability.md#other-operations",
+        "reference/failures.md#restarts-and-new-disks",
         "A node with an empty disk accepts writes only after",
     )
 

@@ -1,4 +1,4 @@
-"""How long callers may wait. The manual states these bounds under "How long calls wait"."""
+"""How long callers may wait. ``docs/reference/failures.md`` states these bounds."""
 
 from tests.support.api_model.model.history import SECOND
 
