@@ -178,9 +178,9 @@ SAFETY: Final = {
                 "are_majority on_new_table on_known_by is_confirmed",
             ),
             *_functions(
-                "protocol/tables/table_service.py",
-                "_has_voters replicate_to_majority _spread_to_majority _begin _on_durable "
-                "finish_if_ready",
+                "protocol/tables/pending_changes.py",
+                "has_voters replicate lacks_voters is_ready _on_round_end _on_durable "
+                "_finish_if_ready _finish",
             ),
         ],
         ["unit/protocol/tables/test_table_*.py", "simulation/replication/test_table_creation.py"],

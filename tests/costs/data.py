@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.tables.table_service import Tables
+from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.tables import table_rules
 from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from kvorum.wire.messages import TableCreate
 from tests.costs.cluster import MeteredCluster
@@ -73,14 +74,14 @@ def seeded_table_ids() -> Iterator[None]:
     A table's id decides where its keys are stored, which shifts many counts. With these ids, the
     counts stay comparable with those of earlier releases, however nodes choose ids.
     """
-    requested_table = Tables._requested_table
+    requested_table = table_rules.requested_table
 
-    def with_seeded_id(tables: Tables, create: TableCreate) -> TableSettings:
-        table_id, settings = tables._shared.env.entropy(8), requested_table(tables, create)
+    def with_seeded_id(shared: SharedState, create: TableCreate) -> TableSettings:
+        table_id, settings = shared.env.entropy(8), requested_table(shared, create)
         is_derived = settings.resolution == Resolution.ATOMIC or create.id_from_name
         return settings if is_derived else replace(settings, id=table_id)
 
-    with mock.patch.object(Tables, "_requested_table", with_seeded_id):
+    with mock.patch.object(table_rules, "requested_table", with_seeded_id):
         yield
 
 

@@ -18,7 +18,7 @@ higher version wins. A node stores and merges it without needing to know its mea
 discard extra options, but their changes cannot reset one, because an absent option always loses.
 
 Nodes derive the id from the name and the resolution, so that independent creations yield one table
-(``protocol/tables/table_service.py``). Several ids can still have one name, because the resolutions
+(``protocol/tables/table_ids.py``). Several ids can still have one name, because the resolutions
 differ or an earlier release chose a random id. The lowest id is then in use, and the others are
 *hidden* until an operator drops them. The table ``default`` always exists and has a fixed id.
 """

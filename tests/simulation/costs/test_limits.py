@@ -18,7 +18,7 @@ from kvorum.features.follow.catalog import CONSUMERS_MAX
 from kvorum.model.tables import DEFAULT_TABLE_ID, new_table
 from kvorum.model.users import OWNER, USERS_MAX, AccessLevel, AclRegister, Caller
 from kvorum.protocol.connections.authorization import Access
-from kvorum.protocol.tables.table_service import TABLES_MAX
+from kvorum.protocol.tables.table_rules import TABLES_MAX
 from kvorum.testing import Cluster
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES

@@ -15,7 +15,7 @@ from kvorum.features.listing.key_scans import EXAMINED_MAX
 from kvorum.features.listing.record_pages import OTHER_BYTES_MAX
 from kvorum.protocol.hints.eviction import BYTES_PER_QUERY_MAX
 from kvorum.protocol.requests.duplicate_search import MOVED_TIMEOUT_US
-from kvorum.protocol.tables.table_service import TABLES_MAX
+from kvorum.protocol.tables.table_rules import TABLES_MAX
 from kvorum.testing import Cluster
 from kvorum.wire.messages.consumers import CANDIDATES_MAX
 from kvorum.wire.messages.listing import ScannedRange, Standing

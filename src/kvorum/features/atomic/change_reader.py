@@ -29,6 +29,7 @@ from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.core import Core
+from kvorum.protocol.tables.table_ids import ids_from_name
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages.changes import GONE, NO_ANSWER, NOW, OLDEST, ChangesAnswer
 
@@ -206,6 +207,6 @@ class ChangeReader:
     def _is_successor(self, read: _Read, other_id: bytes) -> bool:
         """Return whether another table was created under the name of the table being read."""
         if not read.successor_ids:
-            ids = self._core.tables.ids_from_name(read.table.name)
+            ids = ids_from_name(self._core.registry, self._core.ring.hash_key, read.table.name)
             read.successor_ids.update(islice(ids, SUCCESSORS_MAX + 1))
         return other_id in read.successor_ids

@@ -99,7 +99,8 @@ class Catalog:
                 self.find(client, request, table_id, name, handle)
 
         outcome = f"the consumer {name!r} cannot be looked up, created or dropped"
-        self._tables.ask_voters(client, request, [], self._table_ids(asked), on_confirmed, outcome)
+        ids = self._table_ids(asked)
+        self._tables.changes.ask_voters(client, request, ([], ids), on_confirmed, outcome)
 
     def create(
         self,
@@ -164,7 +165,9 @@ class Catalog:
         for table in tables:
             self._tables.adopt(table)
         response = respond()
-        self._tables.replicate_to_majority(client, request, tables, (), lambda unreached: response)
+        self._tables.changes.replicate(
+            client, request, tables, [], lambda unreached: response, needs_majority=True
+        )
 
     def drop_if_orphaned(self, consumer: ConsumerId) -> None:
         """Drop a consumer's internal tables if one of them or the followed table has been dropped.

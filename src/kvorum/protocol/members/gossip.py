@@ -25,7 +25,7 @@ from kvorum.model.cluster.member_status import (
 )
 from kvorum.protocol.core import Core
 from kvorum.protocol.peers.confirmation import INITIAL_SYNCS_MAX
-from kvorum.wire.messages import Message
+from kvorum.wire.messages import Message, TablesUpdate
 from kvorum.wire.messages.gossip import (
     GossipPayload,
     PushPull,
@@ -284,7 +284,7 @@ class Gossip:
         if response.gossip.topology_epoch < topology_sync.newest.epoch:
             core.env.send(member, topology_sync.topology_since(response.gossip.topology_epoch))
         if response.gossip.tables_version != core.tables.version:
-            core.tables.send_all(member)
+            core.env.send(member, TablesUpdate(0, *core.tables.everything()))
         return topology_sync.learn_change(response.change) if response.change else None
 
     def _learn_all(self, member: int, news: GossipPayload) -> None:

@@ -51,7 +51,8 @@ def handle_backup_request(
         if problem := register_error(register):
             raise problem
     tables.learn([], message.registers)
-    tables.replicate(client, [], message.registers, partial(UserAnswer, request, []))
+    respond = partial(UserAnswer, request, [])
+    tables.changes.replicate(client, request, [], message.registers, respond)
 
 
 class Accounts:
@@ -87,7 +88,7 @@ class Accounts:
             key, ca = key_of(self.secret, message.name, changed[0].last), self.ca
         tables.learn([], changed)
         respond = partial(self._response, request, changed[0], key, ca)
-        tables.replicate(client, [], changed, respond)
+        tables.changes.replicate(client, request, [], changed, respond)
 
     def _response(
         self, request: int, changed: AclRegister, key: str, ca: bytes, unreached: list[int]

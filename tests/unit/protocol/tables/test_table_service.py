@@ -12,7 +12,8 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
 from kvorum.protocol.background.scheduler import BackgroundScheduler
-from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
+from kvorum.protocol.tables.table_rules import TABLES_MAX
+from kvorum.protocol.tables.table_service import Tables
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import Store
 from kvorum.wire.messages import TablesUpdate
