@@ -16,7 +16,7 @@ from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.record import NO_PUT_ID, lww_record, pack_value
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
-from kvorum.model.tables import TableRegistry
+from kvorum.model.table_registry import TableRegistry
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
 

@@ -6,7 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import ExtraOption, TableRegistry, TableSettings
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import ExtraOption, TableSettings
 
 versions = st.builds(
     TableSettings,

@@ -1,14 +1,10 @@
 """The form of a table's settings that the compiled request path reads."""
 
-from typing import TYPE_CHECKING
-
 from librt.strings import read_i64_le
 from mypy_extensions import i64
 
 from kvorum.base.counters import TableCounts
-
-if TYPE_CHECKING:
-    from kvorum.model.tables import TableSettings
+from kvorum.model.tables import TableSettings
 
 
 class RequestSettings:
@@ -23,7 +19,7 @@ class RequestSettings:
         "sloppy", "ttl_seconds", "w",
     )  # fmt: skip
 
-    def __init__(self, settings: "TableSettings") -> None:
+    def __init__(self, settings: TableSettings) -> None:
         self.settings = settings
         self.id = settings.id
         # The table id as an integer, as it is encoded in frames.

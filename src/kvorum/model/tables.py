@@ -5,7 +5,7 @@ users can choose.
 
 A table consists of a name, an id that is hashed into every key, and versioned settings.
 Settings spread through handshakes and gossip, and a node adopts any newer version that it receives.
-The settings of one id form a register whose states are totally ordered. ``merge`` keeps the higher
+The settings of one id form a register whose states are totally ordered. ``merged`` keeps the higher
 state, so it is commutative, associative and idempotent. States are compared by:
 
 1. Whether the table is dropped. A drop is permanent, and wins over everything else.
@@ -24,7 +24,7 @@ differ or an earlier release chose a random id. The lowest id is then in use, an
 """
 
 import re
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -32,9 +32,8 @@ import msgspec
 from kvorum.errors import BadRequest
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.dynamodb_names import is_storage_name
-from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
+from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.quorum import Durability, Resolution
-from kvorum.model.request_settings import RequestSettings
 from kvorum.model.table_options import (
     BASIC_OPTIONS,
     MAX_RECORD_BYTES,
@@ -65,7 +64,6 @@ OWN_TABLES: Final = {
 # Clients create these tables on first use, for which the right to write to them is enough.
 CREATED_ON_FIRST_USE: Final = (*OWN_TABLES, LEGACY_CONSUMERS)
 
-VERSION_BYTES: Final = 8
 # The version of a new table is this number minus the time of its creation in milliseconds. That is
 # lower than any timestamp in microseconds, so creating a table again on a node that has not heard
 # of it overrides neither an earlier creation nor a change of the settings.
@@ -175,7 +173,7 @@ def new_table(
             implied[setting] = option.initial[resolution]
         elif option.is_inherited and resolution not in option.unsupported:
             implied[setting] = option_of(default, setting)
-    return _without_resets(with_options(empty, {**implied, **options}, version))
+    return without_resets(with_options(empty, {**implied, **options}, version))
 
 
 def creation_version(wall: int, member: int) -> tuple[int, int]:
@@ -296,7 +294,7 @@ def _newest(options: Iterable[ExtraOption]) -> tuple[ExtraOption, ...]:
     return tuple({option.name: option for option in ascending}.values())
 
 
-def _merged(current: TableSettings, received: TableSettings) -> TableSettings:
+def merged(current: TableSettings, received: TableSettings) -> TableSettings:
     """Return the merge of two states of one table. A dropped table has no extra options."""
     winner = current if current == received else max(current, received, key=_rank)
     if not (current.extra or received.extra):
@@ -305,7 +303,7 @@ def _merged(current: TableSettings, received: TableSettings) -> TableSettings:
     return winner if extra == winner.extra else msgspec.structs.replace(winner, extra=extra)
 
 
-def _without_resets(settings: TableSettings) -> TableSettings:
+def without_resets(settings: TableSettings) -> TableSettings:
     if not settings.extra:
         return settings
     extra = tuple(option for option in settings.extra if option.value is not None)
@@ -324,135 +322,3 @@ def encodable(settings: TableSettings) -> tuple[object, ...]:
 def encode_settings(settings: TableSettings) -> bytes:
     """Encode settings in the canonical form that members store and compare."""
     return msgspec.msgpack.encode(encodable(settings))
-
-
-class TableRegistry:
-    """All tables that this node knows, including dropped ones.
-
-    Two registries that have merged the same settings are equal, regardless of the order of the
-    merges.
-    """
-
-    def __init__(self, known: Iterable[TableSettings] = ()) -> None:
-        self._by_id: dict[bytes, TableSettings] = {}
-        self._live: dict[bytes, TableSettings] = {}
-        self._internal: dict[bytes, TableSettings] = {}  # The live tables of consumers.
-        # Looks up a table by id, and returns None if it is unknown or dropped.
-        self.live: Callable[[bytes], TableSettings | None] = self._live.get
-        # For each existing table, by id, the settings that every request needs. Atomic tables are
-        # left out, because their requests take a separate code path.
-        self.plain: dict[bytes, RequestSettings] = {}
-        # The ids of the live tables that order writes by timestamp.
-        self.timestamp_ordered_ids: dict[bytes, None] = {}
-        # The ids of dropped tables. They are kept separately for fast lookups, because the table of
-        # every outgoing record is checked against them.
-        self.dropped_ids: dict[bytes, None] = {}
-        # The ids of the live tables with each name, in ascending order. Several ids mean a name
-        # conflict.
-        self._by_name: dict[str, list[bytes]] = {}
-        # The ids of the live tables whose name refers to another table.
-        self.hidden_ids: dict[bytes, None] = {}
-        self._version = 0  # The cached ``version``, or 0 if it must be recomputed.
-        self._sorted: list[TableSettings] | None = None  # The cached result of ``tables``.
-        for settings in known:
-            self.merge(settings)
-
-    def merge(self, settings: TableSettings) -> bool:
-        """Merge a table's settings into the registry; return whether the known ones changed."""
-        if settings.id == DEFAULT_TABLE_ID and (settings.dropped or settings.name != DEFAULT_TABLE):
-            # Ignore an update that drops or renames the table ``default``. Only a faulty node would
-            # send one.
-            return False
-        current = self._by_id.get(settings.id)
-        settings = _merged(current or settings, settings)
-        if settings == current:
-            return False
-        self._by_id[settings.id] = settings
-        self._version = 0
-        self._sorted = None
-        if current is not None and not current.dropped:
-            self._forget_name(current)
-        if settings.dropped:
-            self.dropped_ids[settings.id] = None
-        else:
-            self._live[settings.id] = settings
-            if is_internal(settings):
-                self._internal[settings.id] = settings
-            if settings.resolution != Resolution.ATOMIC:
-                self.plain[settings.id] = RequestSettings(settings)
-            if settings.resolution in (Resolution.LWW, Resolution.MAP):
-                self.timestamp_ordered_ids[settings.id] = None
-            ids = self._by_name.setdefault(settings.name, [])
-            ids.append(settings.id)
-            ids.sort()
-            self.hidden_ids.update(dict.fromkeys(ids[1:]))
-        return True
-
-    def _forget_name(self, settings: TableSettings) -> None:
-        del self._live[settings.id]
-        self._internal.pop(settings.id, None)
-        outdated = self.plain.pop(settings.id, None)
-        if outdated is not None:
-            outdated.is_current = False
-        self.timestamp_ordered_ids.pop(settings.id, None)
-        ids = self._by_name[settings.name]
-        ids.remove(settings.id)
-        self.hidden_ids.pop(settings.id, None)
-        if ids:
-            self.hidden_ids.pop(ids[0], None)
-        else:
-            del self._by_name[settings.name]
-
-    def by_id(self, table_id: bytes) -> TableSettings | None:
-        """Return the settings of a table id, even if the table was dropped."""
-        return self._by_id.get(table_id)
-
-    def by_name(self, name: str) -> TableSettings | None:
-        """Return the existing table with this name, or None.
-
-        If several tables have the name, every node picks the one with the lowest id.
-        """
-        ids = self._by_name.get(name)
-        return None if ids is None else self._live[ids[0]]
-
-    def conflicts(self, name: str) -> tuple[TableSettings, ...]:
-        """Return the tables that share this name, or an empty tuple if there is no conflict."""
-        ids = self._by_name.get(name, [])
-        return tuple(self._live[table_id] for table_id in ids) if len(ids) > 1 else ()
-
-    def tables(self) -> list[TableSettings]:
-        """Return the live tables except the internal ones, sorted by name and id for display."""
-        if self._sorted is None:
-            visible = [table for table in self._live.values() if table.id not in self._internal]
-            self._sorted = sorted(visible, key=lambda table: (table.name, table.id))
-        return self._sorted.copy()
-
-    @property
-    def table_count(self) -> int:
-        """The number of tables that ``tables`` returns."""
-        return len(self._live) - len(self._internal)
-
-    def internal_tables(self) -> list[TableSettings]:
-        """Return the live internal tables of consumers."""
-        return list(self._internal.values())
-
-    @property
-    def version(self) -> int:
-        """A hash of all settings, which is equal on nodes that know the same settings.
-
-        Options that were reset do not count, so that the hash matches that of 0.2.0 again.
-        """
-        if not self._version:
-            encoded = msgspec.msgpack.encode(
-                [encodable(_without_resets(settings)) for settings in self.all_settings()]
-            )
-            digest = blake2b(encoded, digest_size=VERSION_BYTES).digest()
-            self._version = int.from_bytes(digest, "little") | 1
-        return self._version
-
-    def all_settings(self) -> list[TableSettings]:
-        """Return the settings of all tables, including dropped ones, sorted by id.
-
-        Members exchange this list in the handshake.
-        """
-        return [self._by_id[table_id] for table_id in sorted(self._by_id)]

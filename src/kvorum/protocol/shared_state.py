@@ -14,7 +14,8 @@ from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_COMPLETE
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.hybrid_clock import HybridClock
-from kvorum.model.tables import TableRegistry, default_table
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import default_table
 from kvorum.protocol.disk.durability_queue import DurabilityQueue
 from kvorum.protocol.disk.space import DiskSpace
 from kvorum.protocol.environment import Environment

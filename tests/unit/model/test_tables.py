@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.model.quorum import Durability, Resolution
+from kvorum.model.table_registry import TableRegistry
 from kvorum.model.tables import (
     DEFAULT_TABLE_ID,
-    TableRegistry,
     TableSettings,
     default_table,
     difference,

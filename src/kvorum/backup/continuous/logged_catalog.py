@@ -12,7 +12,8 @@ from kvorum.model.dynamodb_names import parse_storage_name
 from kvorum.model.keyspace import SPACE_TABLES
 from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import subject_of, table_of
-from kvorum.model.tables import TableRegistry, TableSettings
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister, UserRegistry
 from kvorum.wire.messages.backup import NodeCatalog
 from kvorum.wire.messages.users import UserAnswer

@@ -7,7 +7,7 @@ dropped, and a restore skips the records of every table that the manifest does n
 from kvorum.backup.formats.manifest import BackupTable
 from kvorum.client.inspection_results import TableDescription, describe_tables
 from kvorum.model.consumers import ConsumerId, consumer_of
-from kvorum.model.tables import TableRegistry
+from kvorum.model.table_registry import TableRegistry
 from kvorum.wire.messages import TableAnswer
 from kvorum.wire.messages.backup import NodeCatalog
 

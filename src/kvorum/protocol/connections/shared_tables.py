@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from kvorum.errors import Overloaded
 from kvorum.model.records.stored_record import partition_key_of
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, TableRegistry, TableSettings
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, TableSettings
 from kvorum.wire.messages import LocalQuery
 from kvorum.wire.messages.changes import ChangesAnswer
 from kvorum.wire.messages.listing import KeysAnswer

@@ -6,7 +6,8 @@ from typing import Final
 
 from kvorum.errors import BadRequest
 from kvorum.model.key_hashing import blake2b
-from kvorum.model.tables import TableRegistry, TableSettings, changed_at
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import TableSettings, changed_at
 
 # Derived ids begin with these bytes. If a name has several tables, the lowest id is in use, so a
 # new table does not hide one that an earlier release has created or that a restore has filled.

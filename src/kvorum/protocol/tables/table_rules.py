@@ -14,10 +14,10 @@ from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.rate_limits import limit_text, subject_of
 from kvorum.model.table_options import FIXED_AT_CREATION, FIXED_FOR_ATOMIC
+from kvorum.model.table_registry import TableRegistry
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
-    TableRegistry,
     TableSettings,
     creation_version,
     difference,

@@ -15,9 +15,9 @@ from kvorum.backup.restoring.restore import Restore
 from kvorum.errors import BadRequest
 from kvorum.model import table_options
 from kvorum.model.table_options import EXTRA_OPTIONS, OPTION_TYPES, OPTIONS, Option
+from kvorum.model.table_registry import TableRegistry
 from kvorum.model.tables import (
     ExtraOption,
-    TableRegistry,
     TableSettings,
     encode_settings,
     option_of,

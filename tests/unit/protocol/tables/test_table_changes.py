@@ -10,7 +10,8 @@ from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
-from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableRegistry, TableSettings
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableSettings
 from kvorum.model.users import AclRegister
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK

@@ -15,7 +15,7 @@ from kvorum.features.atomic.raft.entry import changed_table_of, records_of
 from kvorum.model.dynamodb_names import CATALOG_TABLE, STREAM_ORDER_PREFIX, parse_storage_name
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.stored_record import partition_key_of
-from kvorum.model.tables import TableRegistry
+from kvorum.model.table_registry import TableRegistry
 
 # Takes the place of a table id for the changes of the catalog table that no stream needs.
 UNREAD_CATALOG_ID: Final = b"catalog\0"

@@ -22,7 +22,8 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import lww_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
-from kvorum.model.tables import TableRegistry, TableSettings
+from kvorum.model.table_registry import TableRegistry
+from kvorum.model.tables import TableSettings
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
