@@ -100,9 +100,13 @@ def install(log: str, modules: list[str]) -> None:
     importlib.import_module("kvorum.server.process")
     importlib.import_module("kvorum.features.registry")
     from kvorum.protocol import node
-    from kvorum.protocol.background.scheduler import Task
     from kvorum.protocol.reconfiguration import Reconfiguration
     from kvorum.protocol.topology.sync import TopologySync
+
+    try:
+        from kvorum.protocol.background.scheduler import Task
+    except ModuleNotFoundError:  # The measured build is release 0.6.0 or older.
+        from kvorum.protocol.background_scheduler import Task
 
     probe = Probe(log)
     for module in modules:

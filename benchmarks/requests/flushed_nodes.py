@@ -18,7 +18,6 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient
@@ -27,6 +26,11 @@ from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.storage.engines.lmdb import LmdbEngine
+
+try:
+    from kvorum.base.config import NodeConfig
+except ModuleNotFoundError:  # The baseline is release 0.6.0.
+    from kvorum.config import NodeConfig
 
 VALUE: Final = b"v" * 200
 RECORDS: Final = 100_000
