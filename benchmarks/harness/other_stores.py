@@ -17,13 +17,7 @@ from hashlib import md5
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from benchmarks.harness.clusters import (
-    NODES,
-    START_TIMEOUT_SECONDS,
-    Cluster,
-    ClusterFailed,
-    pinned,
-)
+from benchmarks.harness.clusters import NODES, START_TIMEOUT_SECONDS, Cluster, ClusterFailed, pinned
 from kvorum.cli.node.child_processes import free_ports
 
 KEY: Final = b"k000000000000000"  # placeholder that the load generator replaces with each key

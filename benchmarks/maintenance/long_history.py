@@ -28,12 +28,7 @@ from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
 from benchmarks.harness.delayed_bucket import URL, delayed_bucket
 from benchmarks.harness.other_stores import NotInstalled, redis_command, redis_servers
 from benchmarks.harness.results import append, show
-from benchmarks.maintenance.continuous_backup_costs import (
-    GROWTH,
-    Programs,
-    Service,
-    ratio_row,
-)
+from benchmarks.maintenance.continuous_backup_costs import GROWTH, Programs, Service, ratio_row
 from benchmarks.maintenance.synthetic_history import FILES_PER_HOUR, SyntheticHistory
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.backup.continuous.base_schedule import has_outgrown

@@ -23,12 +23,7 @@ import kvorum
 from kvorum.client.listing import Listing
 from kvorum.client.own_table import recreating_table
 from kvorum.client.sync_client import Client, Table
-from kvorum.errors import (
-    BadRequest,
-    Conflict,
-    KvorumError,
-    TooLarge,
-)
+from kvorum.errors import BadRequest, Conflict, KvorumError, TooLarge
 from kvorum.model.table_options import LONGEST_TTL_SECONDS
 
 DEFAULT_TABLE: Final = "django_cache"

@@ -20,11 +20,7 @@ from benchmarks.beyond_memory import steps as memory_steps
 from benchmarks.harness.clusters import limit_cluster
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.results import ROOT
-from benchmarks.maintenance import (
-    continuous_backup_costs,
-    layouts,
-    long_history,
-)
+from benchmarks.maintenance import continuous_backup_costs, layouts, long_history
 from benchmarks.maintenance import small_table as beside
 from benchmarks.requests import (
     clients,

@@ -8,14 +8,7 @@ from typing import Any
 import pytest
 
 import kvorum
-from tests.compatibility.features import (
-    CART,
-    CHANGES,
-    KEYS,
-    PastNodes,
-    login,
-    read_stream,
-)
+from tests.compatibility.features import CART, CHANGES, KEYS, PastNodes, login, read_stream
 from tests.compatibility.make import extract
 
 LEFT = sorted((Path(__file__).parent / "releases").glob("*/features.tar.xz"))

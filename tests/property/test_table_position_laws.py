@@ -9,12 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvorum.base.thresholds import lowered
-from kvorum.model.key_hashing import (
-    SECOND_HASH_OFFSET,
-    SPACE_HINTS,
-    SPACE_RECORDS,
-    TABLE_ID_OFFSET,
-)
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas import table_positions, table_stats

@@ -9,13 +9,7 @@ writes, because it also detects a context that covers a write that its client ha
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import (
-    RuleBasedStateMachine,
-    initialize,
-    invariant,
-    precondition,
-    rule,
-)
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.merge import dot_set_of, merge, values_by_dot

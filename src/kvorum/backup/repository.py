@@ -25,20 +25,11 @@ from xxhash import xxh3_128_hexdigest
 from kvorum.backup.formats.data_file import BackupDamaged, BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.formats.index_file import pack_index, read_locations
 from kvorum.backup.formats.leaf_index import LeafIndex
-from kvorum.backup.formats.manifest import (
-    Manifest,
-    pack_manifest,
-    read_manifest,
-)
+from kvorum.backup.formats.manifest import Manifest, pack_manifest, read_manifest
 from kvorum.backup.formats.marker import check_key, mark_folder, mark_store
 from kvorum.backup.pruning.orphaned_data_files import OrphanedDataFiles
 from kvorum.backup.stores.files import MARKER
-from kvorum.backup.stores.location import (
-    BackupPath,
-    StorePath,
-    own_files,
-    store_of,
-)
+from kvorum.backup.stores.location import BackupPath, StorePath, own_files, store_of
 from kvorum.backup.stores.locks import FolderLocks
 from kvorum.backup.stores.pieces import data_size
 from kvorum.backup.stores.store import Lock

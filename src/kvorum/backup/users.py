@@ -16,10 +16,7 @@ from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.formats.manifest import SavedUsers, readable_manifests
 from kvorum.backup.restoring.state import BackupState
-from kvorum.backup.stores.location import (
-    BackupPath,
-    own_files,
-)
+from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError

@@ -14,12 +14,7 @@ from kvorum.base.overrides import override
 from kvorum.storage.engine import Engine, Ranges, Rows
 from kvorum.storage.key_ranges import are_within, is_cut_short, limited, parts_outside
 from kvorum.storage.leaf_tables import LeafTables
-from kvorum.storage.stored_keys import (
-    TABLE_PREFIX_BYTES,
-    table_bound,
-    table_key,
-    with_engine_keys,
-)
+from kvorum.storage.stored_keys import TABLE_PREFIX_BYTES, table_bound, table_key, with_engine_keys
 
 ALL_TABLES: Final = b""
 

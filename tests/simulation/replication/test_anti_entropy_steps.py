@@ -8,12 +8,7 @@ import pytest
 from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import BULK_RECORDS_MIN
 from kvorum.model.quorum import Durability
-from kvorum.protocol.anti_entropy.merkle_diff import (
-    LEAVES_MAX,
-    QUERY_COST,
-    READ_ALLOWANCE_MIN,
-    Row,
-)
+from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, QUERY_COST, READ_ALLOWANCE_MIN, Row
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy, AntiEntropySession
 from kvorum.protocol.background.scheduler import RECORD_RECEIVED, RUN_RECEIVED, BackgroundScheduler

@@ -10,10 +10,7 @@ from prometheus_client.exposition import choose_encoder
 
 from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.data_page import item_browser
-from kvorum.api.admin.json_views import (
-    found_document,
-    table_document,
-)
+from kvorum.api.admin.json_views import found_document, table_document
 from kvorum.api.admin.metrics.catalog import begin_scrape
 from kvorum.api.admin.metrics.encoder import MetricsEncoder
 from kvorum.api.admin.schemas import (

@@ -15,11 +15,7 @@ import structlog
 
 from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.handlers import Api
-from kvorum.api.admin.origin_check import (
-    SECURITY_HEADERS,
-    known_names,
-    refuse_other_sites,
-)
+from kvorum.api.admin.origin_check import SECURITY_HEADERS, known_names, refuse_other_sites
 from kvorum.api.admin.routes import ROUTES, AdminOperation, query_of
 from kvorum.api.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
 from kvorum.api.http.basic_auth import admit, credentials_in
@@ -35,9 +31,7 @@ from kvorum.errors import KvorumError
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.rate_limits import BYTES, WORK
 from kvorum.model.users import MONITOR, AccessLevel
-from kvorum.protocol.internal_errors import (
-    report_error,
-)
+from kvorum.protocol.internal_errors import report_error
 from kvorum.protocol.request_handlers import ANY_USER, RequiredRight
 from kvorum.server.process import RunningNode
 from kvorum.wire.messages.handshake import ADMIN_PORT_SOFTWARE

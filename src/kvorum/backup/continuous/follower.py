@@ -26,13 +26,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.storage.wal_replay import WalCorrupt
 from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery, NodeCatalog
-from kvorum.wire.messages.backup_log import (
-    FramesAnswer,
-    FramesQuery,
-    LogAnswer,
-    LogQuery,
-    LogState,
-)
+from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery, LogState
 from kvorum.wire.messages.users import UserAnswer, UserList
 
 # How long a poll waits for the logs of its nodes, and for one machine that it can do without.

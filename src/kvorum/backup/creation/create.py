@@ -26,10 +26,7 @@ from kvorum.backup.formats.manifest import FORMAT, Manifest
 from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.repository import Backup, BackupRepository, Clock, now_in_utc
 from kvorum.backup.stores.files import is_full
-from kvorum.backup.stores.location import (
-    BackupPath,
-    delete,
-)
+from kvorum.backup.stores.location import BackupPath, delete
 from kvorum.backup.stores.pieces import remove_unused_pieces
 from kvorum.backup.users import read_users
 from kvorum.client.inspection_results import answers_in

@@ -8,9 +8,7 @@ from typing import Final, NoReturn
 from kvorum.backup.formats.manifest import readable_manifests
 from kvorum.backup.repository import Clock, backups_in
 from kvorum.backup.service_claim import RestartRequired, ServiceClaim
-from kvorum.backup.stores.location import (
-    BackupPath,
-)
+from kvorum.backup.stores.location import BackupPath
 from kvorum.base.backoff import Backoff
 from kvorum.errors import BadRequest, InUse, KvorumError, NotAllowed, SettingsInvalid
 

@@ -14,10 +14,7 @@ from typing import Any, Final
 from kvorum.backup.creation.catalog import Catalog
 from kvorum.backup.creation.older_writes import OlderWriteReports
 from kvorum.base.retry import ProgressTimeout, Retry
-from kvorum.client.ops.control_requests import (
-    ControlRequest,
-    make_topology_request,
-)
+from kvorum.client.ops.control_requests import ControlRequest, make_topology_request
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, Overloaded
 from kvorum.model.cluster.machines import FailureDomains

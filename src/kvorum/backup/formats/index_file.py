@@ -20,9 +20,7 @@ from xxhash import xxh3_128_digest, xxh3_128_hexdigest
 from kvorum.backup.formats.data_file import BackupDamaged, LeafSnapshot
 from kvorum.backup.formats.leaf_index import ENTRY, LeafIndex
 from kvorum.backup.formats.manifest import Manifest
-from kvorum.backup.stores.location import (
-    BackupPath,
-)
+from kvorum.backup.stores.location import BackupPath
 
 OLDER: Final = "older"
 CHECKSUM_BYTES: Final = 16

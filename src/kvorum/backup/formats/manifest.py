@@ -13,9 +13,7 @@ import msgspec
 from xxhash import xxh3_128_hexdigest
 
 from kvorum.backup.formats.data_file import BackupDamaged
-from kvorum.backup.stores.location import (
-    BackupPath,
-)
+from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import SettingsInvalid
 from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, parse_storage_name
 from kvorum.model.users import AclRegister

@@ -16,10 +16,7 @@ from typing import Final
 
 from kvorum.backup.formats.data_file import BackupDamaged, DataFile, LeafSnapshot
 from kvorum.backup.formats.index_file import read_checked, unpack_index
-from kvorum.backup.stores.location import (
-    BackupPath,
-    own_files,
-)
+from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.backup.stores.pieces import delete_data_file
 
 SUFFIX: Final = ".old"

@@ -47,12 +47,7 @@ from kvorum.backup.pruning.orphaned_data_files import (
 from kvorum.backup.pruning.thinning import remove_unused_indexes, snapshots_in_use, thin
 from kvorum.backup.repository import BackupRepository, Clock, backups_in
 from kvorum.backup.stores.files import BACKUP_NAME, UnlessFull, is_full
-from kvorum.backup.stores.location import (
-    BackupPath,
-    delete,
-    own_files,
-    store_of,
-)
+from kvorum.backup.stores.location import BackupPath, delete, own_files, store_of
 from kvorum.backup.stores.parallel import run_ahead
 from kvorum.backup.stores.pieces import data_size, remove_unused_pieces
 

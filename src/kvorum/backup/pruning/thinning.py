@@ -22,12 +22,7 @@ from kvorum.backup.formats.index_file import (
 )
 from kvorum.backup.formats.manifest import AFTER_THINNING, Manifest, pack_manifest
 from kvorum.backup.repository import BackupRepository
-from kvorum.backup.stores.location import (
-    BackupPath,
-    delete,
-    own_files,
-    size_of,
-)
+from kvorum.backup.stores.location import BackupPath, delete, own_files, size_of
 
 # A base is named after the first backup that uses it, with this as the first digit of the year.
 # After a rollback, an earlier release then takes the base for the index of a backup that has not

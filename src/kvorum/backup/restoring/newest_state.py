@@ -14,12 +14,7 @@ from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.creation.disk_history import open_backup_losses
 from kvorum.backup.formats.data_file import BackupDamaged
-from kvorum.backup.formats.manifest import (
-    BackupTable,
-    is_named,
-    read_manifest,
-    readable_manifests,
-)
+from kvorum.backup.formats.manifest import BackupTable, is_named, read_manifest, readable_manifests
 from kvorum.backup.repository import backups_in, find_backup
 from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import SettingsInvalid

@@ -15,14 +15,9 @@ from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.pruning.retention import prune
-from kvorum.backup.repository import (
-    now_in_utc,
-)
+from kvorum.backup.repository import now_in_utc
 from kvorum.backup.stores.files import describe_error, is_full
-from kvorum.backup.stores.location import (
-    BackupPath,
-    own_files,
-)
+from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.cli.data.backup_continuous import run_service
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_losses import show_loss

@@ -12,10 +12,7 @@ from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.formats.manifest import Manifest, readable_manifests
 from kvorum.backup.stores.files import describe_error, is_full
-from kvorum.backup.stores.location import (
-    BackupPath,
-    own_files,
-)
+from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.output import out, records_text, size_text

@@ -9,18 +9,12 @@ from kvorum.backup.continuous.timeline import RestorePoint
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.formats.manifest import table_ids_named
-from kvorum.backup.repository import (
-    PROBLEMS_MAX,
-    Backup,
-    now_in_utc,
-)
+from kvorum.backup.repository import PROBLEMS_MAX, Backup, now_in_utc
 from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.restoring.restore import Restore, Restored
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
-from kvorum.backup.stores.location import (
-    BackupPath,
-)
+from kvorum.backup.stores.location import BackupPath
 from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_output import (

@@ -32,13 +32,7 @@ from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.shrink import Shrinker
 from kvorum.simulator.plans.variations import with_variations
-from kvorum.simulator.run import (
-    Result,
-    RunStats,
-    Totals,
-    run_plan,
-    run_seeds,
-)
+from kvorum.simulator.run import Result, RunStats, Totals, run_plan, run_seeds
 
 FAILURES_SHOWN = 20
 SEEDS = 100

@@ -84,10 +84,7 @@ class AsyncStoreCalls(BaseClient):
         model class of the elements, which are stored as JSON by default. No request is sent.
         """
         # Imported here because few applications use sets, maps or counters.
-        from kvorum.client.api.crdt_types import (
-            AsyncElementTable,
-            AsyncSet,
-        )
+        from kvorum.client.api.crdt_types import AsyncElementTable, AsyncSet
 
         return AsyncElementTable(AsyncSet, self.runtime, name, element_codec_of(values))
 

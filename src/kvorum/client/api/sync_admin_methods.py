@@ -77,10 +77,7 @@ class StoreCalls(BaseClient):
         model class of the elements, which are stored as JSON by default. No request is sent.
         """
         # Imported here because few applications use sets, maps or counters.
-        from kvorum.client.api.crdt_types import (
-            ElementTable,
-            Set,
-        )
+        from kvorum.client.api.crdt_types import ElementTable, Set
 
         return ElementTable(Set, self.runtime, name, element_codec_of(values))
 

@@ -85,15 +85,7 @@ from kvorum.wire.client_frames import (
     unpack_request_number,
 )
 from kvorum.wire.codec import MessageInvalid, decode_answer, decode_reply
-from kvorum.wire.framing import (
-    CONTROL,
-    GET_OK,
-    PUT_OK,
-    REFUSED,
-    REJECT,
-    UNKNOWN,
-    FrameInvalid,
-)
+from kvorum.wire.framing import CONTROL, GET_OK, PUT_OK, REFUSED, REJECT, UNKNOWN, FrameInvalid
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews, Welcome
 from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.retries import Contention, Progress

@@ -13,12 +13,7 @@ from functools import partial
 from typing import Final
 
 from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US
-from kvorum.features.atomic.raft.entry import (
-    FIRST_ENTRY_ID,
-    encode_entry,
-    log_key,
-    term_and_time,
-)
+from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry, log_key, term_and_time
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history_pages import OTHER_TABLES
 from kvorum.features.atomic.raft.log import RaftLog

@@ -31,11 +31,7 @@ from kvorum.base.overrides import override
 from kvorum.base.thresholds import RECORD_PAGE_BYTES
 from kvorum.errors import BadRequest
 from kvorum.features.listing.gathered_pages import GatheredPage, gathered_partitions
-from kvorum.features.listing.local_replica import (
-    partition_at,
-    pending_keys,
-    pending_writes,
-)
+from kvorum.features.listing.local_replica import partition_at, pending_keys, pending_writes
 from kvorum.features.listing.page_parts import PageParts
 from kvorum.features.listing.page_rows import (
     PAGES_MAX,

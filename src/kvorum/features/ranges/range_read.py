@@ -47,11 +47,7 @@ from kvorum.model.records.record import RecordInvalid, check_layout, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.request_settings import RequestSettings
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import (
-    ClientChannel,
-    count_duration,
-    record_latency,
-)
+from kvorum.protocol.environment import ClientChannel, count_duration, record_latency
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.outcomes import count_refused_query

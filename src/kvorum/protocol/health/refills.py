@@ -4,9 +4,7 @@ from collections.abc import Callable
 
 from kvorum.base.durations import PEER_DAMAGE_SHOWN
 from kvorum.model.cluster.member_status import MemberState
-from kvorum.model.cluster.topology import (
-    encode_topology,
-)
+from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.keyspace import KEY_DISK_PROBE
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.survey import INTACT, stores_records

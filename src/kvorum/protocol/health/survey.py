@@ -10,12 +10,7 @@ from collections.abc import Callable, Container
 from typing import Final, Protocol, TypeVar
 
 from kvorum.model.cluster.lost_regions import is_newer
-from kvorum.model.cluster.topology import (
-    Member,
-    PartitionEntry,
-    Topology,
-    decode_topology,
-)
+from kvorum.model.cluster.topology import Member, PartitionEntry, Topology, decode_topology
 from kvorum.protocol.health.verdict import Facts, Files, Reason, Verdict, decide
 from kvorum.protocol.replicas.partition_state import is_set
 from kvorum.storage.damage_report import Source, Sources

@@ -32,13 +32,7 @@ from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.liveness import NEVER, is_live, next_expiry
 from kvorum.model.records.merge import without_data
 from kvorum.model.records.reapable import is_reapable, reapable_at
-from kvorum.model.records.record import (
-    EXPIRES,
-    HAS_TOMBSTONE,
-    LWW,
-    actor_count,
-    record_flags,
-)
+from kvorum.model.records.record import EXPIRES, HAS_TOMBSTONE, LWW, actor_count, record_flags
 from kvorum.model.records.stored_record import (
     ENTRIES_SHIFT,
     FLAGS_SHIFT,

@@ -13,12 +13,7 @@ from operator import attrgetter
 from typing import Final
 
 from kvorum.base.thresholds import POSITIONS_MAX
-from kvorum.model.key_hashing import (
-    SECOND_HASH_OFFSET,
-    SPACE_HINTS,
-    SPACE_RECORDS,
-    TABLE_ID_OFFSET,
-)
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import is_damaged, record_offset
 from kvorum.protocol.replicas.table_positions import (

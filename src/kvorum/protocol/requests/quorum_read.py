@@ -58,12 +58,7 @@ from kvorum.wire.batch_client import (
     Link,
     ReplyHandler,
 )
-from kvorum.wire.client_frames import (
-    DEFAULT,
-    FALLBACK_READ,
-    MAY_MISS,
-    RESOLUTION_SHIFT,
-)
+from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, RESOLUTION_SHIFT
 from kvorum.wire.client_frames import LWW as ANSWER_LWW
 
 SIBLINGS: Final = Resolution.SIBLINGS

@@ -16,14 +16,7 @@ from typing import Any
 from kvorum.base.overrides import override
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
-from kvorum.model.rate_limits import (
-    BYTES,
-    REQUESTS,
-    UNIT_BYTES,
-    USER_LIMITS,
-    WORK,
-    limit_text,
-)
+from kvorum.model.rate_limits import BYTES, REQUESTS, UNIT_BYTES, USER_LIMITS, WORK, limit_text
 from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.outcomes import count_refusal

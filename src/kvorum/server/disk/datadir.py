@@ -32,11 +32,7 @@ from kvorum.server.disk.engine_registry import (
     find_engine,
     open_engine,
 )
-from kvorum.server.disk.filesystem import (
-    LOCK_FILE,
-    DiskFolder,
-    make_folder,
-)
+from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder, make_folder
 from kvorum.storage.damage_report import DAMAGE_FILE, is_damage, read_damage_report
 from kvorum.storage.engine import RECOVERY_ADVICE, Engine, EngineFailed, StorageError
 from kvorum.storage.engines.error_classification import is_transient_at_start

@@ -38,11 +38,7 @@ from kvorum.simulator.workloads.dynamodb_sdk import (
 )
 from kvorum.simulator.workloads.dynamodb_tokens import TokenWorkload
 from kvorum.simulator.workloads.key_value import SimulatedClient
-from kvorum.simulator.workloads.stream_consumers import (
-    TRIMMED,
-    StreamConsumer,
-    excuse_trim,
-)
+from kvorum.simulator.workloads.stream_consumers import TRIMMED, StreamConsumer, excuse_trim
 
 CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
 POLL_INTERVAL_US: Final = 300_000

@@ -8,14 +8,7 @@ from kvorum.simulator.exemptions import Exemption
 from tests.support.api_model.caller import Read
 from tests.support.api_model.calls import NATIVE, VALUES, step
 from tests.support.api_model.model.atomic import State
-from tests.support.api_model.model.history import (
-    NEVER,
-    SECOND,
-    Call,
-    Expiry,
-    Mismatch,
-    Outcome,
-)
+from tests.support.api_model.model.history import NEVER, SECOND, Call, Expiry, Mismatch, Outcome
 from tests.support.api_model.options import read_options, write_options
 
 # A waiting call must notice a write within this time. Through a node that is not an owner, it polls

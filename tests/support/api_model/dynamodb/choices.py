@@ -7,13 +7,7 @@ from decimal import Decimal
 
 from tests.support.api_model.model.item_expressions import Action, Combination, Comparison
 from tests.support.api_model.model.item_table import READ_UNIT_BYTES, WRITE_UNIT_BYTES, Write
-from tests.support.api_model.model.items import (
-    MISSING,
-    ORDERED,
-    size_of_item,
-    type_of,
-    value_at,
-)
+from tests.support.api_model.model.items import MISSING, ORDERED, size_of_item, type_of, value_at
 
 # In ascending order. Some values are prefixes of others, and the numbers sort differently as text.
 SCALARS = {

@@ -10,14 +10,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
-from tests.support.api_model.model.history import (
-    NEVER,
-    PERMANENT,
-    Call,
-    Expiry,
-    Mismatch,
-    Outcome,
-)
+from tests.support.api_model.model.history import NEVER, PERMANENT, Call, Expiry, Mismatch, Outcome
 
 SEARCH_STEPS_MAX = 5_000
 

@@ -8,13 +8,7 @@ it. A value must be returned unless something may have replaced it, or it may ha
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from tests.support.api_model.model.history import (
-    PERMANENT,
-    Call,
-    Excuse,
-    Expiry,
-    Outcome,
-)
+from tests.support.api_model.model.history import PERMANENT, Call, Excuse, Expiry, Outcome
 
 # In place of a context: the write replaces whatever its coordinator reads.
 CURRENT = object()

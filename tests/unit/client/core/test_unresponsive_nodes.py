@@ -16,13 +16,7 @@ from kvorum.client.ops.control_requests import (
     make_member_change,
 )
 from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, RETRY_ATTEMPT_TIMEOUT_US
-from kvorum.errors import (
-    QUORUM_NOT_MET,
-    UNKNOWN_TABLE,
-    OutcomeUnknown,
-    QuorumNotMet,
-    UnknownTable,
-)
+from kvorum.errors import QUORUM_NOT_MET, UNKNOWN_TABLE, OutcomeUnknown, QuorumNotMet, UnknownTable
 from kvorum.features.atomic.requests import MAJORITY_TIMED_OUT
 from kvorum.wire.messages import (
     ControlRefused,

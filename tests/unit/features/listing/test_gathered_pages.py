@@ -8,11 +8,7 @@ from kvorum.client.ops.requests import decode_found
 from kvorum.features.listing import page_parts
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.wire.messages.record_pages import (
-    PagePartsQuery,
-    PagePartsResponse,
-    RecordPageAnswer,
-)
+from kvorum.wire.messages.record_pages import PagePartsQuery, PagePartsResponse, RecordPageAnswer
 from tests.support.fakes.announcements import learn_peer
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster

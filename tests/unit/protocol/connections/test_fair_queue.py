@@ -2,12 +2,7 @@
 
 from kvorum.errors import OVERLOADED
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.connections.fair_queue import (
-    ITERATION_REQUESTS_MAX,
-    SHARE,
-    Backlog,
-    FairQueue,
-)
+from kvorum.protocol.connections.fair_queue import ITERATION_REQUESTS_MAX, SHARE, Backlog, FairQueue
 from kvorum.wire.client_frames import (
     DEFAULT,
     REQUEST_NUMBER_OFFSET,

@@ -7,11 +7,7 @@ from hypothesis import strategies as st
 from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.protocol.peers.queries import NoResponse
 from kvorum.testing import Cluster
-from kvorum.wire.messages import (
-    LocalRead,
-    LocalRecord,
-    TablesUpdated,
-)
+from kvorum.wire.messages import LocalRead, LocalRecord, TablesUpdated
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.progress import PAUSE_MIN_US, TRANSFER_US_MAX, PeerProgress
 from tests.support.fakes.recording import OneNode

@@ -7,12 +7,7 @@ import pytest
 
 from kvorum.base.thresholds import DIFF_BASES_MAX
 from kvorum.features.rebalancing.transitions import recovered, successor_of
-from kvorum.model.cluster.topology import (
-    Member,
-    Topology,
-    TopologyInvalid,
-    encode_topology,
-)
+from kvorum.model.cluster.topology import Member, Topology, TopologyInvalid, encode_topology
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.wire.messages.gossip import (

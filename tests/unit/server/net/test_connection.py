@@ -15,11 +15,7 @@ from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import NOT_OWNER
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.connections.inbound import (
-    DISMISSAL_US,
-    STOPPED,
-    CleanShutdown,
-)
+from kvorum.protocol.connections.inbound import DISMISSAL_US, STOPPED, CleanShutdown
 from kvorum.protocol.node import Node
 from kvorum.server.net.connection import HELLO_SECONDS, Connection, InboundConnection, Listener
 from kvorum.server.net.outbound import OutboundConnection

@@ -5,10 +5,7 @@ from typing import Final
 import msgspec
 
 from kvorum.api.admin.json_views import counted, duration_text
-from kvorum.api.admin.status.rebalance_progress import (
-    rough_duration_text,
-    seconds_to_finish,
-)
+from kvorum.api.admin.status.rebalance_progress import rough_duration_text, seconds_to_finish
 from kvorum.api.admin.status.replication_lag import lag_into, last_lag_into
 from kvorum.base.durations import DAY_US
 from kvorum.client.inspection_results import Statuses, answers_in

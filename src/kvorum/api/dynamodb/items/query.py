@@ -41,9 +41,7 @@ from kvorum.api.dynamodb.schema.request_types import Page, Query, Scan
 from kvorum.api.dynamodb.schema.request_validation import decode
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.api.dynamodb.store.commit_records import resolve_locks
-from kvorum.api.dynamodb.store.index_maintenance import (
-    SORT_KEY_PREFIX_BYTES,
-)
+from kvorum.api.dynamodb.store.index_maintenance import SORT_KEY_PREFIX_BYTES
 from kvorum.api.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.api.dynamodb.tables.backfill import index_of
 from kvorum.features.atomic.leader_scan import WANTED_MAX

@@ -16,11 +16,7 @@ from typing import Final, NamedTuple
 from kvorum.api.dynamodb.runtime import ApiRuntime
 from kvorum.api.dynamodb.vectors.cache import VectorCache
 from kvorum.api.dynamodb.vectors.replica_search import Declined, Prefetch, ReplicaSearch
-from kvorum.api.dynamodb.vectors.requirements import (
-    NEEDS_NUMPY,
-    SEARCH_TIMEOUTS,
-    is_single_node,
-)
+from kvorum.api.dynamodb.vectors.requirements import NEEDS_NUMPY, SEARCH_TIMEOUTS, is_single_node
 from kvorum.api.dynamodb.vectors.scoring import Scorer
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.key_hashing import table_id_of
