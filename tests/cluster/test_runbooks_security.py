@@ -6,7 +6,7 @@
 import json
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 import kvorum
 from kvorum.server.tls.node_identity import CLIENT_CHECK_SECONDS
 from tests.compatibility.make import extract
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import release_named
 from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.runbooks import (
     EU,
@@ -208,13 +208,12 @@ def is_logged(site: Site, *words: str) -> bool:
 def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_working(
     tmp_path: Path,
 ) -> None:
-    (release,) = (each for each in SUPPORTED if each.name == "0.4.0")
-    extract(release / "source.tar.xz", tmp_path / "old")
+    extract(release_named("0.4.0") / "source.tar.xz", tmp_path / "old")
     old = "/opt/kvorum-old/bin/kvorum"
 
-    def check_clients() -> None:
+    def check_clients(programs: Iterable[str] = (old, "/opt/kvorum-new/bin/kvorum")) -> None:
         """The commands of both releases log in with the current file, and with a URL."""
-        for program in (old, "/opt/kvorum-new/bin/kvorum"):
+        for program in programs:
             for login in ("", f"KVORUM_SECURE= KVORUM_NODES='{newest_url(site)}'"):
                 assert site.run(f"{login} {program} get alice").strip() == "book"
 
@@ -232,12 +231,11 @@ def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_wor
         first_url = newest_url(site)
         reload = {step: lambda: reload_cluster_file(site) for step in (2, 6)}
         site.follow(SECURITY, ROTATE, by_hand=reload, skipping=range(3, 8))
-        check_clients()
+        check_clients([old])  # The new commands refuse the old nodes.
 
         site.run("export PATH=/opt/kvorum-new/bin:$PATH")
-        for machine in range(3):
-            site.follow("upgrade.md", "Upgrade each node", machines=[machine])
-            check_clients()
+        site.follow("upgrade.md", "Upgrade each node")  # Each step runs on all three machines.
+        check_clients()
         assert is_refused_a_key("KVORUM_SECURE=stolen.pem kvorum")
         assert is_refused_a_key(old), "it logs in with the old secret, like a thief"
 

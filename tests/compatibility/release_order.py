@@ -35,15 +35,19 @@ FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
 # The first release that opens the table layout. A rollback to an earlier one needs the ring layout.
 FIRST_WITH_LAYOUTS = "0.6.0"
 # The first release whose nodes can run in one cluster with current nodes.
-FIRST_SUPPORTED = "0.4.0"
+FIRST_SUPPORTED = "0.5.0"
 
 RELEASES = [Path(__file__).parent / "releases" / name for name in NAMES]
 UNSUPPORTED = RELEASES[: NAMES.index(FIRST_SUPPORTED)]
 SUPPORTED = RELEASES[NAMES.index(FIRST_SUPPORTED) :]
 # The supported releases from which users upgrade to the current version.
 EARLIER_SUPPORTED = [release for release in SUPPORTED if release.name != __version__]
-# The release with which tests of rolling upgrades start.
+# The oldest release from which users upgrade without an outage.
 PREVIOUS = SUPPORTED[0]
+
+
+def release_named(name: str) -> Path:
+    return RELEASES[NAMES.index(name)]
 
 
 def is_at_least(release: Path, name: str) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from tests.compatibility.release_order import PREVIOUS
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -18,8 +18,9 @@ TTL_SECONDS = 10  # Long enough for the values to outlast the restart of all nod
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_values_of_one_release_are_removed_by_the_other(
-    source_of: Callable[[Path], Path], tmp_path: Path
+    release: Path, source_of: Callable[[Path], Path], tmp_path: Path
 ) -> None:
     """The nodes stop cleanly, because after a crash they would read all their records anyway."""
     port = free_port_range(len(NAMES))
@@ -32,7 +33,7 @@ def test_values_of_one_release_are_removed_by_the_other(
     def start(name: str, is_release: bool) -> None:
         with pytest.MonkeyPatch.context() as environment:
             if is_release:
-                environment.setenv("PYTHONPATH", str(source_of(PREVIOUS)))
+                environment.setenv("PYTHONPATH", str(source_of(release)))
             cluster.processes[name].start()
 
     def stored_records() -> int:

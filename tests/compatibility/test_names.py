@@ -13,7 +13,7 @@ import pytest
 
 import kvorum
 from tests.compatibility import class_attributes
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import RELEASES, is_at_least
 
 # Names that the manual has documented, or that third-party storage engines depend on.
 NAMES = {
@@ -38,11 +38,13 @@ def test_public_module_keeps_its_import_path_and_names(module: str) -> None:
     assert not [name for name in NAMES[module] if not hasattr(imported, name)]
 
 
-@pytest.mark.parametrize("earlier", SUPPORTED, ids=lambda release: release.name)
+@pytest.mark.parametrize(
+    "earlier", [one for one in RELEASES if is_at_least(one, "0.4.0")], ids=lambda one: one.name
+)
 def test_released_attributes_are_still_visible_on_their_classes(
     earlier: Path, source_of: Callable[[Path], Path]
 ) -> None:
-    """Older releases need no check, because the supported ones have all of their attributes."""
+    """Older releases need no check, because these have all of their attributes."""
     listed = subprocess.check_output(
         [sys.executable, "-P", class_attributes.__file__],
         env=os.environ | {"PYTHONPATH": str(source_of(earlier))},

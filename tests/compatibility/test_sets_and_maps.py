@@ -13,13 +13,13 @@ import pytest
 import kvorum
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.model.lease_record import LeaseRecord
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import PREVIOUS, release_named
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
-# The last release in which each element had an expiry of its own.
-RELEASE = next(release for release in SUPPORTED if release.name == "0.4.0")
+# The release of the old clients, which is the last in which each element had an expiry of its own.
+CLIENT_RELEASE = release_named("0.4.0")
 HOUR = 3600
 
 pytestmark = pytest.mark.long
@@ -27,17 +27,17 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def old_environment(source_of) -> dict[str, str]:
-    return os.environ | {"PYTHONPATH": str(source_of(RELEASE))}
+    return os.environ | {"PYTHONPATH": str(source_of(CLIENT_RELEASE))}
 
 
 @pytest.fixture(scope="module")
-def cluster(old_environment, tmp_path_factory) -> Iterator[RunningCluster]:
+def cluster(source_of, tmp_path_factory) -> Iterator[RunningCluster]:
     port = free_port_range(3)
     members = tuple(Member(i + 1, name, "127.0.0.1", port + i) for i, name in enumerate("abc"))
     topology = founding_view(make_topology(members, 3, 16, os.urandom(ENTROPY_BYTES)))
     with RunningCluster(topology, tmp_path_factory.mktemp("cluster"), "lmdb", []) as running:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("PYTHONPATH", old_environment["PYTHONPATH"])
+            patch.setenv("PYTHONPATH", str(source_of(PREVIOUS)))
             running.processes["c"].start()
         running.processes["a"].start()
         running.processes["b"].start()
@@ -104,10 +104,8 @@ def test_removal_keeps_the_lifetime_if_a_new_node_takes_part(new, old, kind, wri
 
 
 @pytest.mark.parametrize("kind", ["set", "map"])
-def test_old_node_refuses_to_set_a_lifetime_but_honors_one(new, old, kind) -> None:
+def test_old_node_honors_a_lifetime_that_a_new_node_has_set(new, old, kind) -> None:
     change(old, kind, "expire", ["a", "b"])
-    with pytest.raises(kvorum.BadRequest, match="touch"):
-        change(old, kind, "expire", ttl_seconds=HOUR)
     for hours in (5, 2):
         change(new, kind, "expire", ttl_seconds=hours * HOUR)
         assert state(old, kind, "expire") == ({"a", "b"}, hours)

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import release_named
 from tests.support.processes.cluster import running_cluster
 
 pytestmark = pytest.mark.long
@@ -36,8 +36,7 @@ def address():
 
 @pytest.mark.parametrize("name", ["0.4.0", "0.5.0"])
 def test_old_and_new_clients_that_loop_all_get_turns(name, source_of, tmp_path, address):
-    release = next(release for release in SUPPORTED if release.name == name)
-    old = os.environ | {"PYTHONPATH": str(source_of(release))}
+    old = os.environ | {"PYTHONPATH": str(source_of(release_named(name)))}
     environments = {"old": old, "new": None, "other": None}
     workers = [
         subprocess.Popen(

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.compatibility.release_order import PREVIOUS
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
 
@@ -13,14 +13,15 @@ VALUE_BYTES = 900_000  # Together, the values make the nodes compact their log a
 
 
 @pytest.mark.long
-def test_upgraded_nodes_copy_missing_changes_which_the_release_can_read(source_of):
+@pytest.mark.parametrize("earlier", EARLIER_SUPPORTED, ids=lambda release: release.name)
+def test_upgraded_nodes_copy_missing_changes_which_the_release_can_read(earlier, source_of):
     def restart(name, release=False, wipe=False):
         cluster.processes[name].stop()
         if wipe:
             shutil.rmtree(cluster.data_dir(name))
         with pytest.MonkeyPatch.context() as environment:
             if release:
-                environment.setenv("PYTHONPATH", str(source_of(PREVIOUS)))
+                environment.setenv("PYTHONPATH", str(source_of(earlier)))
             cluster.start_again(name)
         cluster.wait_until_ready(whole=True)
         wait_until(lambda: not status(name).logs_behind, f"{name} does not catch up")

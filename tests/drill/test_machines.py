@@ -3,7 +3,7 @@
 Each step takes one command on each machine that it concerns, and loses no acknowledged write. A
 continuous backup runs throughout, and in the end restores a moment at which a machine was dead.
 ``KVORUM_TEST_DRILL_CORES=2`` makes the machines smaller. ``KVORUM_TEST_DRILL_RELEASE`` names a
-directory with a compiled 0.4.0, which otherwise runs from its stored source as pure Python.
+directory with a compiled 0.5.0, which otherwise runs from its stored source as pure Python.
 """
 
 import os
@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.make import extract
-from tests.compatibility.release_order import NAMES, RELEASES
+from tests.compatibility.release_order import PREVIOUS, release_named
 from tests.support.network.machine_load import TABLES, WRONG_VALUE
 from tests.support.network.machines import OPERATOR, Servers, empty_servers
 from tests.support.processes.runbooks import commands_in, sections_of, steps_in
@@ -167,8 +167,10 @@ def test_setup_procedure_gives_a_secure_cluster_that_survives_its_first_machine(
 
 
 def found_with_release(servers: Servers, source: Path) -> None:
-    """Create the cluster with 0.4.0 and without zones, so that replicas share machines."""
-    servers.releases = dict.fromkeys((*FIRST_THREE, OPERATOR), source)
+    """Start a release with a topology of 0.4.0, in which replicas share machines."""
+    founder = servers.folder / "founder"
+    extract(release_named("0.4.0") / "source.tar.xz", founder)
+    servers.releases = dict.fromkeys(FIRST_THREE, source) | {OPERATOR: founder}
     nodes = [
         f"--node {name}-{core + 1}=10.0.0.{name[1]}:{7401 + core}"
         for name in FIRST_THREE
@@ -190,7 +192,7 @@ def found_with_release(servers: Servers, source: Path) -> None:
 def test_machines_are_upgraded_rebooted_replaced_added_and_removed_without_loss(tmp_path) -> None:
     release = Path(os.environ.get("KVORUM_TEST_DRILL_RELEASE") or tmp_path / "release")
     if not release.exists():
-        extract(RELEASES[NAMES.index("0.4.0")] / "source.tar.xz", release)
+        extract(PREVIOUS / "source.tar.xz", release)
     with empty_servers(tmp_path, CORES) as servers:
         found_with_release(servers, release)
         with under_load(servers) as drill:
@@ -203,9 +205,11 @@ def test_machines_are_upgraded_rebooted_replaced_added_and_removed_without_loss(
 
 def upgrade_three_machines(servers: Servers, drill: Drill) -> None:
     three = dict.fromkeys(FIRST_THREE, CORES)
-    with drill.step("zones", **three):
+    with drill.step("spread and zones", **three):
         assert "replicas share a machine" in servers.run("kvorum status --check", exit_code=1)
-        servers.follow("Prepare the machines of 0.4.0", 1, 2, 3, page=UPGRADE)
+        servers.run("kvorum spread")
+        for name in FIRST_THREE:
+            servers.run(f"kvorum set-node {name} --zone {name}")
 
     order = machines_by_voters(servers)
     servers.run(command_for(order[0], *commands_in(steps_in(UPGRADE, "Prepare")[7])))

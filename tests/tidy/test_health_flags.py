@@ -24,17 +24,13 @@ READERS = {
     # For speed, the replica enforces the polled condition `DISK_EXHAUSTED` directly.
     "others_have_majority": ("protocol/requests/replica_handler.py",),
     "is_copy": (),
-    # The fields of a status. ``api/admin/status/abilities.py`` reads them for older nodes.
-    "non_voting": ("api/admin/status/abilities.py",),
-    "uses_reserve": ("api/admin/status/abilities.py",),
-    "damage_found": ("api/admin/status/abilities.py",),
-    "sync_hung": ("api/admin/status/abilities.py", "api/admin/status/node_states.py"),
-    "copy_awaits": (
-        "api/admin/status/abilities.py",
-        "api/admin/status/node_states.py",
-        "cli/cluster/clear_rollback.py",
-    ),
-    "answer.writable": ("api/admin/status/abilities.py", "api/admin/status/node_states.py"),
+    # The fields of a status.
+    "non_voting": (),
+    "uses_reserve": (),
+    "damage_found": (),
+    "sync_hung": ("api/admin/status/node_states.py",),
+    "copy_awaits": ("api/admin/status/node_states.py", "cli/cluster/clear_rollback.py"),
+    "answer.writable": ("api/admin/status/node_states.py",),
     "status.writable": ("api/admin/status/leave_capacity.py",),
 }
 

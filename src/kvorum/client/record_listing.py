@@ -33,7 +33,6 @@ from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,
     GATHERED_PAGES,
-    PagePartsQuery,
     RecordPageAnswer,
     RecordPageQuery,
     RecordRow,
@@ -56,9 +55,6 @@ FIRST_FILL: Final = FULL_PAGE // 32
 # An owner's page ends where the owners change. If that leaves less than this fraction of a page, a
 # gathered page takes fewer messages.
 GATHERED_FRACTION: Final = 8
-# Compatibility with 0.4.0: it gathers no pages. Below this fraction, listing the keys of many
-# partitions at once and getting each record takes fewer round trips.
-SPARSE_FRACTION: Final = 64
 READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their size is unknown.
 READ_COUNT_MAX: Final = 1000
 READ_BYTES: Final = 8 << 20  # Target size of the values of one batch of gets.
@@ -139,7 +135,7 @@ class PagePlanner:
             if start in held:
                 start = held[start].end
                 continue
-            if _gathers_pages(routes) and self._is_below(GATHERED_FRACTION, start, routes):
+            if self._is_small(start, routes):
                 end = _position_of(_point_of(start) + GATHERED_PAGES * self._width)
                 count -= GATHERED_PAGES
             else:
@@ -163,16 +159,12 @@ class PagePlanner:
                 return partition * size
         return end
 
-    def is_sparse(self, start: bytes, routes: Routes) -> bool:
-        """Return whether the pages from ``start`` on would be nearly empty."""
-        return not _gathers_pages(routes) and self._is_below(SPARSE_FRACTION, start, routes)
-
-    def _is_below(self, fraction: int, start: bytes, routes: Routes) -> bool:
-        """Return whether the owners change after less than a fraction of a page."""
+    def _is_small(self, start: bytes, routes: Routes) -> bool:
+        """Return whether the owners change so soon that a gathered page takes fewer messages."""
         size = RING_POINTS // len(routes.owners_by_partition)
         point = _point_of(start) // size * size
         end = self._end_of_range(point, routes)
-        return end < RING_POINTS and (end - point) * fraction < self._width
+        return end < RING_POINTS and (end - point) * GATHERED_FRACTION < self._width
 
     def hold(self, start: bytes, page: RecordPageAnswer) -> None:
         """Keep a small first page. The next page is planned as if it were the first."""
@@ -264,7 +256,7 @@ class RecordWalk:
     def _position(self) -> bytes:
         return self._listing.start or _position_of(0)
 
-    def read_page(self, results: list[Any], routes: Routes) -> list[ReadRow]:
+    def read_page(self, results: list[Any]) -> list[ReadRow]:
         """Return the rows that have been read. ``records_of`` decodes them."""
         before = self._listing.start, len(self._rows)
         first_get = len(results) - len(self._gets)
@@ -273,9 +265,7 @@ class RecordWalk:
         else:
             self._add_pages(results[:first_get])
         if self._take_pages() and not self._listing.done:
-            self._needs_keys = self._planner.is_sparse(self._position, routes)
-            if self._needs_keys:
-                self._planner.slow_down()
+            self._needs_keys = False
         found = self._found_by_gets(results[first_get:])
         rows = self._take_rows(len(found))
         self._pace(results, bool(rows) or before != (self._listing.start, len(self._rows)))
@@ -379,11 +369,6 @@ def records_of(rows: Iterable[ReadRow], codec: Codec[Any]) -> Iterator[Record[An
             yield Record(key, sort_key, found)
         else:
             yield Record(key_of(key, True), key_of(sort_key, True), found)
-
-
-def _gathers_pages(routes: Routes) -> bool:
-    """Return whether all connected nodes can gather a page from several owners."""
-    return all(one.handles(PagePartsQuery) for one in routes.connections if one.ready)
 
 
 def _may_request_pages(routes: Routes) -> bool:

@@ -12,7 +12,7 @@ from kvorum.wire.messages import Hello, Message, Welcome
 
 # Completes a sentence whose subject is a node for which ``is_supported_node`` is false.
 UNSUPPORTED_RELEASE: Final = (
-    "runs a kvorum release older than 0.4.0, which is too old for this release. To "
+    "runs a kvorum release older than 0.5.0, which is too old for this release. To "
     "upgrade, stop all nodes, and then start them with the new release, which keeps their data. "
     "Until then, use the old release for all nodes and clients (see docs/operate/upgrade.md)"
 )
@@ -33,19 +33,13 @@ _FLAGS: Final = {
 
 
 def is_supported_node(greeting: Hello | Welcome) -> bool:
-    """Return whether the node that sent a handshake message runs 0.4.0 or a later release.
+    """Return whether the node that sent a handshake message runs 0.5.0 or a later release.
 
     The oldest releases are recognized by fields that they do not set.
     """
     has_fields = greeting.array_scans if isinstance(greeting, Hello) else bool(greeting.handles)
-    too_old = ("kvorum 0.2.", "kvorum 0.3.", "kvorum 0.4.0.dev")
+    too_old = ("kvorum 0.2.", "kvorum 0.3.", "kvorum 0.4.", "kvorum 0.5.0.dev")
     return has_fields and not greeting.software.startswith(too_old)
-
-
-def spreads_puts_over_machines(hello: Hello) -> bool:
-    """Return whether the node that sent a ``Hello`` requires its puts to reach several machines."""
-    # Text as a code: release 0.5.0 began to do so, but its handshake has no flag for it.
-    return not hello.software.startswith(("kvorum 0.4.", "kvorum 0.5.0.dev"))
 
 
 def has_tag(bitmap: bytes, kind: type[Message]) -> bool:
@@ -59,6 +53,7 @@ def announce(welcome: Welcome, kinds: Iterable[type[Message]]) -> Welcome:
     welcome.handles = _bitmap(tags)
     for flag, tag in _FLAGS.items():
         setattr(welcome, flag, tag in tags)
+    # Compatibility with clients of 0.6.0: they let a put follow another only with this flag.
     welcome.put_order = True
     # Compatibility with clients of 0.2.0: they give puts a deadline only with these flags.
     welcome.put_deadlines = welcome.put_deadlines_everywhere = True

@@ -517,15 +517,6 @@ def following(counter: int, lowest_open: int, predecessor: int) -> int:
     return max(counter - lowest_open, 0) | (counter - 1 - predecessor) << 32
 
 
-def without_predecessor(payload: bytes) -> bytes:
-    """Return the payload of a put without the flag ``FOLLOWS``."""
-    frame = bytearray(payload)
-    frame[RETRY_FLAGS_OFFSET] &= ~FOLLOWS
-    lowest_open = PutRequest(payload).lowest_open.to_bytes(8, "little")
-    frame[LOWEST_OPEN_OFFSET : LOWEST_OPEN_OFFSET + 8] = lowest_open
-    return bytes(frame)
-
-
 def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:
     """Return the payload of a put with ``offset_us`` added to the time it was first sent."""
     # Clamp the shifted time to the range of the field, because a client can send any value.

@@ -7,7 +7,6 @@ import pytest
 from kvorum.backup.creation.create import make_backup
 from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
-from kvorum.protocol.health import older_writes
 from kvorum.protocol.health.older_writes import OlderWrites
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
@@ -101,13 +100,6 @@ def test_node_with_an_undelivered_hint_is_not_cleared_after_an_upgrade():
     with_hints = {node.me for node in nodes if node.hints.count}
     report = nodes[-1].rollbacks.older_writes.report()
     assert {node.me for node in nodes if not report[node.me]} == with_hints != set()
-
-
-def test_connection_from_an_older_release_withdraws_the_clearance(tmp_path, monkeypatch):
-    world = started()
-    monkeypatch.setattr(older_writes, "spreads_puts_over_machines", lambda hello: hello.member != 1)
-    restart(world, [1])
-    assert not is_complete_without_last_machine(world, tmp_path)
 
 
 def test_node_that_reports_nothing_makes_the_backup_count_nodes(tmp_path, monkeypatch):

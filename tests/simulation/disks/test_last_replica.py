@@ -36,10 +36,10 @@ def topology():
         return cluster._machine("a").topology
 
 
-def verdict_after_the_timeout(topology, node, first, third, text="is busy"):
+def verdict_after_the_timeout(topology, node, first, third):
     """Return what member 2 decides if the other members respond with these codes and bitmaps."""
     responses = {
-        member: RefillResponse(code, text, False, encode_topology(topology), complete)
+        member: RefillResponse(code, "is busy", False, encode_topology(topology), complete)
         for member, (code, complete) in {1: first, 3: third}.items()
     }
     survey = RefillSurvey(topology, 2, "a bad block", lambda: True, node)
@@ -80,19 +80,6 @@ def test_two_damaged_nodes_do_not_rely_on_each_other(topology):
     damaged, empty, node = (ROLE_DAMAGED, ALL), (INTACT, NONE), StuckNode(True)
     assert verdict_after_the_timeout(topology, node, damaged, empty) is Verdict.WAIT
     assert verdict_after_the_timeout(topology, node, empty, damaged) is Verdict.REPLACE
-
-
-@pytest.mark.parametrize(
-    ("text", "verdict"),
-    [
-        ("may lack writes that only this node has", Verdict.REPLACE),
-        ("has not received all of its data yet", Verdict.WAIT),
-    ],
-)
-@pytest.mark.wording("the responses of version 0.4.0")
-def test_older_node_without_a_bitmap_is_judged_by_its_obstacle(topology, text, verdict):
-    older = (INTACT, None)
-    assert verdict_after_the_timeout(topology, None, older, older, text) is verdict
 
 
 @pytest.mark.long

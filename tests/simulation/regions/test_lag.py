@@ -254,9 +254,9 @@ def test_raft_follower_retries_log_entries_that_it_failed_to_apply(monkeypatch: 
     begin(stage, SIX)
     original = StateMachine.apply
 
-    def apply(self: StateMachine, log: RaftLog, upto: int, is_old: bool = False) -> None:
+    def apply(self: StateMachine, log: RaftLog, upto: int) -> None:
         if log.leadership is not None:
-            original(self, log, upto, is_old)
+            original(self, log, upto)
 
     with monkeypatch.context() as patch:
         patch.setattr(StateMachine, "apply", apply)

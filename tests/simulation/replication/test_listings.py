@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.base.thresholds import RECORD_PAGE_BYTES
-from kvorum.client import record_listing
 from kvorum.client.record_listing import PagePlanner
 from kvorum.features.listing import key_scans, record_pages
 from kvorum.features.listing.key_quorum import Segment
@@ -33,7 +32,6 @@ def small_pages(monkeypatch: Patch) -> None:
     """Make the few records of a simulation fill several pages, as a large table does."""
     monkeypatch.setattr(RECORD_PAGE_BYTES, "value", 400)
     monkeypatch.setattr(record_pages, "ROWS_MAX", 2)
-    monkeypatch.setattr(record_listing, "SPARSE_FRACTION", 1000)
     monkeypatch.setattr("kvorum.client.listing.PAGE_KEYS", 7)
 
 

@@ -149,12 +149,8 @@ def _crowding_reasons(topology: Topology) -> list[str]:
     """Say how to move replicas apart, if they share machines and no move will correct that."""
     if plans_by_machine(topology):
         return []
-    # Compatibility with 0.4.0: it spreads replicas only over zones, and cannot run `spread`.
-    return [
-        f"replicas share a machine in {counted(crowded_partitions(topology), 'partition')}. Run "
-        "`kvorum spread`. Before an upgrade from 0.4.0 or earlier, run `kvorum set-node MACHINE "
-        "--zone MACHINE` for each machine instead (docs/operate/upgrade.md)"
-    ]
+    crowded = counted(crowded_partitions(topology), "partition")
+    return [f"replicas share a machine in {crowded}. Run `kvorum spread` (docs/operate/upgrade.md)"]
 
 
 def without_repetitions(topology: Topology, lines: Iterable[str]) -> list[str]:

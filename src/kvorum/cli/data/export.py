@@ -250,7 +250,7 @@ def _read_ahead(client: Client, walk: RecordWalk) -> Iterator[list[ReadRow]]:
         else:
             yield rows
             results = client.runtime.run_many(batch, True)
-        rows = walk.read_page(results, routes)
+        rows = walk.read_page(results)
         if walk.pause_us:
             client.runtime.sleep(walk.pause_us)
     yield rows

@@ -630,7 +630,7 @@ class AsyncTableCalls(AnyTable[V]):
         batch = walk.next_requests(routes)
         if not batch:
             return None
-        return walk.read_page(await runtime.run_many(batch, True, outage=outage), routes)
+        return walk.read_page(await runtime.run_many(batch, True, outage=outage))
 
     async def range(
         self,

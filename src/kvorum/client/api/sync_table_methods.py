@@ -623,7 +623,7 @@ class TableCalls(AnyTable[V]):
         batch = walk.next_requests(routes)
         if not batch:
             return None
-        return walk.read_page(runtime.run_many(batch, True, outage=outage), routes)
+        return walk.read_page(runtime.run_many(batch, True, outage=outage))
 
     def range(
         self,

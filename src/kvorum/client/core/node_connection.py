@@ -72,7 +72,6 @@ class NodeConnection:
         "frame_bytes_max",
         "hedged_since",
         "in_flight",
-        "keeps_order",
         "last_received_at",
         "latency",
         "lineage",
@@ -127,8 +126,6 @@ class NodeConnection:
         self.clock_offset = 0
         self.frame_bytes_max = 0
         self.retry_window = 0
-        # Compatibility with 0.4.0: its nodes would misread a put that names its predecessor.
-        self.keeps_order = False
         self.welcome: Welcome | None = None  # The node's response in the latest handshake.
         self._handled_tags = b""
         self.opened_at = 0
@@ -258,7 +255,6 @@ class NodeConnection:
         self.clock_offset = welcome.steady - now
         self.frame_bytes_max = welcome.frame_bytes_max
         self.retry_window = welcome.retry_window
-        self.keeps_order = welcome.put_order
         self.welcome = welcome
         self._handled_tags = welcome.handles
         self.last_received_at = now

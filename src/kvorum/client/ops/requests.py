@@ -485,12 +485,7 @@ class Put(Request[Stored[V]]):
         # A leader logs the conflict of a resent put, so that later writes can follow the put.
         retry_flags = RESENT if is_resend or self.failures.out_of_order else 0
         earlier = self.earlier
-        if (
-            earlier is not None
-            and connection.keeps_order
-            and not self.is_concurrent
-            and earlier.counter < self.counter
-        ):
+        if earlier is not None and not self.is_concurrent and earlier.counter < self.counter:
             retry_flags |= FOLLOWS
             lowest_open = following(self.counter, lowest_open, earlier.counter)
         options = self.options

@@ -161,7 +161,7 @@ class GatheredPage:
         }
 
     def _may_scan(self, member: int) -> bool:
-        # Compatibility with 0.4.0: its partitions are read with a listing of keys, and gets.
+        """Return whether a member is known to run this feature."""
         return self._core.peer_features.handles(member, PagePartsQuery)
 
     def _ask(

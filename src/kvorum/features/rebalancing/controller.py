@@ -362,7 +362,6 @@ class RebalanceController:
             self._check_join(client, message)
             self._edits.append(JoinChange(client, message, now))
         elif isinstance(message, SpreadQuery):
-            self._check_voters_can_spread()
             self._edits.append(SpreadChange(client, message, now))
         elif message.action == "home":
             self._edits.append(RegionPromotion(client, message, now))
@@ -371,24 +370,6 @@ class RebalanceController:
         begin_request(client)
         self._try_edits()
         self.wake()
-
-    def _check_voters_can_spread(self) -> None:
-        """Raise ``BadRequest`` if a running voter would plan without regard to machines."""
-        core = self._core
-        # Compatibility with 0.4.0: as the planner, its nodes would never make the moves.
-        older = [
-            member.name
-            for member in core.ring.topology.members
-            if member.id in self.voters
-            and (link := core.env.links.get(member.id)) is not None
-            and link.connected
-            and not core.peer_features.handles(member.id, SpreadQuery)
-        ]
-        if older:
-            raise BadRequest(
-                f"the release on {', '.join(older)} cannot spread replicas over machines; upgrade "
-                "all nodes first"
-            )
 
     def _check_join(self, client: ClientChannel, message: JoinQuery) -> None:
         """Raise ``BadRequest`` if a joining node's release or clock is incompatible.

@@ -11,8 +11,7 @@ removal affects only the values that it has seen:
 
 A client sends a *change*, which has one value for each element. The values are encoded as in a
 record, but with zeros for the dot, the timestamps and the put id. A tombstone removes the element
-with that name. The expiry field of a change's first value has option bits, which nodes up to 0.4.0
-ignore.
+with that name. The expiry field of a change's first value has option bits.
 
 A set or map has one lifetime, which ends at the latest expiry among its values. Every change stores
 that time in all values, so that no removal, not even a concurrent one, can take it away. The values

@@ -211,7 +211,7 @@ class ForwardSession(OutboundSession):
     def on_welcomed(self, welcome: Welcome) -> None:
         node = self.node
         clock_offset = welcome.steady - node.handshakes.steady
-        node.forwarder.on_open(self.target, clock_offset, welcome.put_order)
+        node.forwarder.on_open(self.target, clock_offset)
 
     @override
     def on_progress(self, bytes_per_second: int) -> None:

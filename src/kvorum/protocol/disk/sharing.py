@@ -79,6 +79,6 @@ class DiskSharing:
     def _send(self, member: int, wants_reply: bool = False) -> None:
         usage = self._meter.usage
         notice = DiskUsageNotice(self._env.file_system(), *usage, wants_reply)
-        # Compatibility with 0.4.0: its nodes count as other programs on the disk.
+        # Before the first handshake, the notice is left to a later probe interval.
         if self._peer_features.handles(member, DiskUsageNotice) and self._env.send(member, notice):
             self._sent[member] = usage

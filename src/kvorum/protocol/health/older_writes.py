@@ -5,16 +5,14 @@ A backup can do without a machine, because every write quorum spans several mach
 backup therefore needs to know that a missing machine has no such *older writes*, and cannot ask it.
 Each node announces this beforehand in its disk marks (``disk_marks.py``), which its peers store.
 
-A node may have older writes if an older release has run on its directory, or has connected to it.
-It has none left once all its peers are upgraded, it has delivered all hints, and the owners of
-every partition are settled on different machines. Until then, backups count its machine's nodes.
+A node may have older writes if an older release has run on its directory. It has none left once it
+has delivered all hints, and the owners of every partition are settled on different machines. Until
+then, backups count its machine's nodes.
 """
 
 from kvorum.protocol.health.disk_marks import DiskMarks
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.shared_state import SharedState
-from kvorum.wire.capabilities import spreads_puts_over_machines
-from kvorum.wire.messages import Hello
 
 
 # Compatibility with data of 0.4.0: its puts counted nodes.
@@ -25,7 +23,6 @@ class OlderWrites:
         self._shared = shared
         self._hints = hints
         self._marks = marks
-        self._older_peers: dict[int, None] = {}
         self._crowded_epoch = 0  # The last topology in which owners were found on one machine.
         # An older release does not store this node's own mark, and so leaves a gap in the starts.
         own, starts = marks.of(shared.me), shared.store.start_count
@@ -36,20 +33,11 @@ class OlderWrites:
         )
         self._publish()
 
-    def on_hello(self, hello: Hello) -> None:
-        """Note the release of a member that may send hints from now on."""
-        if spreads_puts_over_machines(hello):
-            self._older_peers.pop(hello.member, None)
-        else:
-            self._older_peers[hello.member] = None
-            self._may_exist = True
-            self._publish()
-
     def update(self) -> None:
         """Check whether the older writes have reached other machines."""
         ring, hints = self._shared.ring, self._hints
         if self._may_exist and hints.loaded and not hints.count and ring.is_stable:
-            self._may_exist = any(map(ring.member, self._older_peers)) or self._is_crowded()
+            self._may_exist = self._is_crowded()
         self._publish()
 
     def _is_crowded(self) -> bool:

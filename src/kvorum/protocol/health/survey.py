@@ -64,11 +64,8 @@ def is_refilled(status: StatusAnswer) -> bool:
 
 
 def _has_replica(response: RefillResponse, partition: int) -> bool:
-    if response.complete is not None:
-        return is_set(response.complete, partition)
-    # Compatibility with 0.4.0: its nodes send no bitmap.
-    # Text as a code: they name this obstacle only if their replicas are complete.
-    return response.is_complete or response.text == "may lack writes that only this node has"
+    """A member that cannot open its files sends no bitmap."""
+    return response.complete is not None and is_set(response.complete, partition)
 
 
 class RunningNode(Protocol):

@@ -108,7 +108,7 @@ class Merger:
 
 def _differ_in_expiry(held: bytes, copy: bytes, offset: int) -> bool:
     """Return whether two different records with an expiry have seen the same writes."""
-    # Compatibility with 0.4.0: when it merges concurrent changes of a set or map, it keeps either
+    # Compatibility with data of 0.4.0: its merges of concurrent changes of a set or map kept either
     # expiry of an element. Replicas that only replaced such records could swap them forever.
     return (
         (record_flags(held, offset) | record_flags(copy, offset)) & (EXPIRES | LWW) == EXPIRES

@@ -85,6 +85,6 @@ class SimulatedListing:
             for key, sort_key in walk.read_page(results[0]):
                 self._checker.check_row(key, sort_key, None)
             return 0
-        for record in records_of(walk.read_page(results, self._client.session.routes), BYTES):
+        for record in records_of(walk.read_page(results), BYTES):
             self._checker.check_row(*record)
         return walk.pause_us

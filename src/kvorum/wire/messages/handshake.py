@@ -132,8 +132,7 @@ class Welcome(Message, tag=2):
     put_deadlines: bool = False
     put_deadlines_everywhere: bool = False
     default_r: int = 0  # The read quorum of the default table, which clients never look up.
-    # Compatibility with 0.4.0: its leaders send checks in AppendEntries only with this flag.
-    compares_checks: bool = False
+    compares_checks: bool = False  # Unused, but keeps the positions of the later fields.
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
     put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.
     layout: str = "ring"  # The ``Layout`` of the node's records, which a new member adopts.

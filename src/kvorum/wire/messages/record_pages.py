@@ -24,7 +24,7 @@ class RecordPageQuery(ReadRequest, tag=210):
     """Client to node: requests the first records with a value in a range of the ring.
 
     The node should own the partition of ``start``. The response is ``RecordPageAnswer`` or
-    ``ControlRefused``. A node that lacks ``PagePartsQuery`` ends the page where the owners change.
+    ``ControlRefused``.
     """
 
     request: int

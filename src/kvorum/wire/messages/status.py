@@ -299,7 +299,7 @@ class StatusAnswer(ClientAnswer, tag=30):
     # A bitmap of the partitions in which this node cannot vote until it has heard from a Raft
     # leader. It is empty if there are none.
     non_voting: bytes = b""
-    # The node's restrictions in the partitions that it owns. Older nodes omit the field.
+    # The node's restrictions in the partitions that it owns.
     restrictions: list[Restriction] | None = None
     disk_shared_with: list[str] = []  # The other nodes on this node's file system.
     # The layout that the records have or are being converted to: "table", "ring", or "undecided" on

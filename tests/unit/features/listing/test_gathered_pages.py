@@ -82,7 +82,7 @@ def test_pages_that_owners_cut_short_have_no_gaps_or_repeats(
     assert keys == [key for key in in_ring_order(cluster) if cluster[1].key(key) < start]
 
 
-@pytest.mark.parametrize("problem", ["catching up", "down", "older release", "newer topology"])
+@pytest.mark.parametrize("problem", ["catching up", "down", "no feature", "newer topology"])
 def test_other_owners_replace_one_that_cannot_scan(cluster: Cluster, problem: str) -> None:
     partitions, count = cluster[2].node.partitions, cluster[2].node.ring.partitions
     if problem == "catching up":
@@ -90,7 +90,7 @@ def test_other_owners_replace_one_that_cannot_scan(cluster: Cluster, problem: st
         cluster[2].node.conditions.changed()
     elif problem == "down":
         cluster.stop(2)
-    elif problem == "older release":
+    elif problem == "no feature":
         learn_peer(cluster[1].node, 2, without=PagePartsQuery)
     else:
         partitions.epochs[:] = [cluster[1].node.ring.epoch + 10] * count

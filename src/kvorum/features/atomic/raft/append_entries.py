@@ -8,7 +8,7 @@ with the partition's position on the ring, and its body has these little-endian 
     u64 prev_term         the term of that entry
     u64 commit_index      the leader's commit index
     u64 min_match_index   the highest index that every replica is known to have
-    u8  flags             IN_SYNC, LOG_START, COMPACTED and HAS_CHECKS
+    u8  flags             IN_SYNC, LOG_START and HAS_CHECKS
     with HAS_CHECKS:      u32 length, then the checks (``cross_checks.py``)
     for each entry:       u32 length, then the entry (``entry.py``)
 
@@ -36,10 +36,7 @@ IN_SYNC: Final = 1
 # Request flag: these are the oldest entries that the leader can send. If they do not follow on from
 # the receiver's log, the receiver discards its log and starts a new one with these entries.
 LOG_START: Final = 2
-# Request flag: the leader has already applied these entries and keeps them only for change feed
-# consumers. The receiver stores them, but does not write their records.
-# Compatibility with 0.4.0: only its leaders send such entries, to learners.
-COMPACTED: Final = 4
+# The request flag 4 is retired, and must not be reused.
 # Request flag: checks of the leader's reads take the place of the first entry.
 HAS_CHECKS: Final = 8
 

@@ -28,23 +28,16 @@ class StateMachine:
         # On the leader, receives each committed entry that deletes an expired value.
         self.on_expiry: Callable[[bytes], None] | None = None
 
-    def apply(self, log: RaftLog, up_to: int, is_compacted: bool = False) -> None:
+    def apply(self, log: RaftLog, up_to: int) -> None:
         """Apply the entries of a log up to the committed index ``up_to``.
 
         A leader also sends the records to the other regions. If the storage engine is unavailable,
         this method stops before the affected entry, and the next call resumes there.
-
-        ``is_compacted`` marks old entries that the leader keeps only for change feeds. They are
-        marked as applied, but their records are not written, because that could bring back a key
-        that was deleted since. Anti-entropy delivers the records that still exist.
         """
         leader, applied_index = log.leadership, log.applied_index
         regions = leader.regions if leader is not None else []
         count = min(up_to, log.last_index) - applied_index
         if count <= 0:
-            return
-        if is_compacted:
-            log.mark_applied(count)
             return
         if count > 1 and self._store.buffer.is_cold:
             entries = log.unapplied[:count]

@@ -1,7 +1,6 @@
 """The follower's side of log replication (section 5.3)."""
 
 from kvorum.features.atomic.raft.append_entries import (
-    COMPACTED,
     HAS_CHECKS,
     IN_SYNC,
     LOG_MISMATCH,
@@ -91,9 +90,7 @@ class RaftFollower:
         if flags & IN_SYNC and log.in_sync_epoch != epoch:
             log.in_sync_epoch = epoch
             log.save()
-        groups.state_machine.apply(
-            log, min(commit_index, prev_index + len(entries)), flags & COMPACTED != 0
-        )
+        groups.state_machine.apply(log, min(commit_index, prev_index + len(entries)))
         log.min_match_index = max(log.min_match_index, min_match_index)
         if (
             groups.try_become_voting(log)

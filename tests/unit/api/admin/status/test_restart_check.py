@@ -12,6 +12,7 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.cluster.topology import HomeChange, Topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
+from kvorum.protocol.health.conditions import Condition, restriction_of
 from kvorum.protocol.replicas.actions import VOTE
 from kvorum.wire.messages import LAG_UNKNOWN, PeerStatus, RegionStatus, Restriction, StatusAnswer
 from tests.support.fakes.recording import OneNode
@@ -58,9 +59,8 @@ def reasons(topology: Topology, statuses: Statuses, *tables: TableSettings) -> l
     return result.reasons
 
 
-def older(**changes: Any) -> dict[str, Any]:
-    """Return changes to the status of a node that reports no restrictions."""
-    return {"restrictions": None, "whole": b"", **changes}
+def restricted(condition: Condition, reason: str = "", count: int = 1) -> dict[str, Any]:
+    return {"restrictions": [restriction_of(condition, reason, count, b"")]}
 
 
 def peer_b(**changes: Any) -> dict[str, Any]:
@@ -76,12 +76,12 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
     ("changes", "expected"),
     [
         ({"restrictions": [Restriction("new", VOTE, b"", "is tired")]}, "is tired"),
-        (older(writable=False, unwritable_reason="disk full"), "refuses writes: disk full"),
-        (older(sync_hung=6_000_000), "has a disk that hangs"),
-        (older(copy_awaits=["b"]), "cannot vote .* is a copy"),
+        (restricted(Condition.DISK_FULL, "disk full"), "refuses writes: disk full"),
+        (restricted(Condition.HUNG_DISK), "has a disk that hangs"),
+        (restricted(Condition.UNCONFIRMED_COPY), "cannot vote .* is a copy"),
         ({"topology_epoch": 9}, "uses version 9 of the cluster topology"),
-        (older(partitions_not_ready=1), "does not serve 1 partition yet"),
-        (older(partitions_behind=2), "is catching up in 2 partitions"),
+        (restricted(Condition.UNVERIFIED), "does not serve 1 partition yet"),
+        (restricted(Condition.CATCHING_UP, count=2), "is catching up in 2 partitions"),
         ({"logs_behind": 2}, "cannot vote .* 2 Raft groups"),
         ({"leaves_stale": 1}, "is rebuilding its Merkle trees"),
         (peer_b(silent=True), "cannot reach b"),

@@ -5,7 +5,6 @@ import pytest
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.append_entries import (
-    COMPACTED,
     IN_SYNC,
     LOG_START,
     decode_append_entries,
@@ -76,13 +75,6 @@ def test_learner_is_ready_after_log_sync_and_anti_entropy() -> None:
     assert not harness.node.partitions.behind[PARTITION], (
         "its copies go on to count for other tables"
     )
-
-
-def test_learner_stores_already_applied_entries_without_applying_them_again() -> None:
-    harness, log = node(2, promoting_us())
-    entry = encode_entry(make_generation(1, 1), harness.env.wall, NO_PUT_ID)
-    append_entries(harness, 70, 5, LOG_START | COMPACTED, [entry, entry])
-    assert (log.first_stored_index, log.applied_index) == (71, 72)
 
 
 def test_commit_needs_a_majority_of_learners_only_during_joint_consensus() -> None:
