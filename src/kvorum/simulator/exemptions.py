@@ -1,7 +1,8 @@
 """Every case in which a test accepts less than the guarantees.
 
 Each exemption is either a ``Limit``, which no design avoids and which the manual must state, or a
-``KnownFault``, which should be fixed. The fix of a fault removes its entry and its excuse.
+``KnownFault``, which should be fixed, and which ``docs/limitations.md`` must list until then. The
+fix of a fault removes its entry, its excuse and its item on that page.
 
 A checker first finds a violation, and only then asks whether an exemption covers that key at that
 time. ``checks/data_loss.py`` answers this for lost data. A run counts the uses of each exemption.
@@ -32,11 +33,11 @@ class Limit:
 
 @dataclass(frozen=True)
 class KnownFault:
-    """A fault that a better design would avoid, and the manual's warning about it, if any."""
+    """A fault that a better design would avoid, and a quotation from its item in limitations.md."""
 
     description: str
-    link: str = ""
-    quotation: str = ""
+    link: str
+    quotation: str
 
 
 @unique
@@ -262,25 +263,27 @@ class Exemption(Enum):
     # The hints for one owner, after a partition has moved.
     READDRESSED_HINTS = KnownFault(
         "hints exceed their limit after a partition has moved",
-        "reference/settings.md#replication-and-repair",
-        "Rebalancing can cause the limit to be exceeded",
+        "limitations.md#known-faults",
+        "Hints for one node can exceed `hint_bytes_per_peer_max` after a partition has moved",
     )
     # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted,
     # or may have overlapped the creation of an index.
     INTERRUPTED_CALL = KnownFault(
         "an interrupted DynamoDB call leaves records behind",
-        "reference/dynamodb.md#interrupted-transactions",
-        "can also leave a small commit record that never expires",
+        "limitations.md#known-faults",
+        "An interrupted DynamoDB call can leave a little unused data",
     )
     # An SDK's retry that a leader refuses as a possible duplicate, if the plan compacts logs early.
     FORGOTTEN_PUT_IDS = KnownFault(
         "a replica that restarts or catches up lacks the put ids of compacted entries",
-        "reference/dynamodb.md#outages",
-        "Retries can also fail for a minute after a node",
+        "limitations.md#known-faults",
+        "An AWS SDK's retry can fail with status 500",
     )
     # Up to a quarter more records than two regions need, if both have written the same keys.
     RESENT_CONFLICTS = KnownFault(
-        "after a network partition, some conflicting records cross between regions twice"
+        "after a network partition, some conflicting records cross between regions twice",
+        "limitations.md#known-faults",
+        "After a network partition between regions, some records cross twice",
     )
 
     def __init__(self, reason: Limit | KnownFault) -> None:

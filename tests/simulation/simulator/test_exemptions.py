@@ -1,6 +1,7 @@
 """Every exemption is a published limit or a known fault, and covers no more than its cause."""
 
 import re
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import combinations
 from pathlib import Path
@@ -19,6 +20,8 @@ from tests.support.api_model.model.history import Call, Excuse, FaultPeriods, Ou
 from tests.support.api_model.model.register import Register, Write
 
 ROOT = Path(__file__).parents[3]
+KNOWN_FAULTS = [one for one in Exemption if one.kind == "known fault"]
+FAULTS_SECTION = "limitations.md#known-faults"
 
 
 def section(link: str) -> str:
@@ -32,10 +35,47 @@ def section(link: str) -> str:
     return " ".join(re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", text).split())
 
 
-@pytest.mark.parametrize("exemption", [one for one in Exemption if one.kind == "limit" or one.link])
+@pytest.mark.parametrize("exemption", Exemption)
 def test_manual_states_the_limitation(exemption: Exemption) -> None:
     assert exemption.quotation
     assert exemption.quotation in section(exemption.link)
+
+
+def mismatches(faults: list[Exemption], text_of: Callable[[str], str] = section) -> list[str]:
+    """Return the faults that limitations.md lacks, and its known faults that have no entry.
+
+    A fault that loses data is listed among the ways to lose data, not under "Known faults".
+    """
+    unlisted = [
+        fault.name
+        for fault in faults
+        if not (fault.link.startswith("limitations.md#") and fault.quotation in text_of(fault.link))
+    ]
+    items = text_of(FAULTS_SECTION).split("- **")[1:]
+    return unlisted + [item for item in items if not any(one.quotation in item for one in faults)]
+
+
+def test_limitations_page_lists_exactly_the_known_faults() -> None:
+    assert mismatches(KNOWN_FAULTS) == []
+
+
+@pytest.mark.parametrize("fault", KNOWN_FAULTS)
+def test_fault_that_the_limitations_page_omits_is_detected(fault: Exemption) -> None:
+    def without_fault(link: str) -> str:
+        items = section(link).split("- **")
+        return "- **".join(item for item in items if fault.quotation not in item)
+
+    assert mismatches(KNOWN_FAULTS, without_fault) == [fault.name]
+
+
+def test_fault_that_only_another_page_mentions_is_detected() -> None:
+    assert mismatches([*KNOWN_FAULTS, Exemption.CLOCK_JUMP]) == ["CLOCK_JUMP"]
+
+
+def test_fixed_fault_that_the_limitations_page_still_lists_is_detected() -> None:
+    fixed, *others = sorted(KNOWN_FAULTS, key=lambda fault: fault.link != FAULTS_SECTION)
+    [item] = mismatches(others)
+    assert fixed.quotation in item
 
 
 def test_every_exemption_is_needed_by_some_checker() -> None:
