@@ -123,3 +123,45 @@ def test_other_files_among_the_leases_are_ignored(bucket):
         bucket.replace(f"{LEASES}/{name}", b"")
     take_over(bucket)
     assert (bucket.now, len(bucket.files)) == (0, 2)
+
+
+def test_second_writer_gives_up_at_the_first_renewal_of_the_holder(bucket, holder, monkeypatch):
+    pauses = []
+
+    def pause(seconds):
+        pauses.append(seconds)
+        bucket.now += EXPIRY_SECONDS - 1
+        holder.require_held()
+
+    monkeypatch.setattr(leases, "sleep", pause)
+    with pytest.raises(InUse):
+        take_over(bucket)
+    assert len(pauses) == 1
+
+
+def test_holder_sends_no_request_in_the_first_half_of_its_lease(bucket, holder, monkeypatch):
+    bucket.now = EXPIRY_SECONDS / 2
+    with monkeypatch.context() as patch:
+        for request in ("replace", "size"):
+            patch.setattr(bucket, request, lambda *_: pytest.fail("a request was sent"))
+        holder.require_held_for_deletion()
+
+
+def test_closed_lease_is_neither_renewed_nor_required(bucket):
+    locks = BucketLocks(bucket)
+    lease = locks.for_writer()
+    take_over(bucket)
+    assert not lease.is_held()
+    lease.close()
+    locks.require_held()
+    reader = locks.for_reader("backup")
+    reader.close()
+    bucket.now += EXPIRY_SECONDS
+    writes = bucket.writes
+    reader.is_held()
+    assert bucket.writes == writes
+
+
+def test_reader_of_a_full_bucket_knows_that_it_has_no_lease(bucket):
+    bucket.is_full = True
+    assert not BucketLocks(bucket).for_reader("backup").is_held()

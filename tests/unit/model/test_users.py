@@ -179,3 +179,9 @@ def test_registers_are_sorted_and_users_are_counted_in_any_order_of_merges():
         assert registry.users() == ["shop-2"]
         subjects = [(register.user, register.tables) for register in registry.all()]
         assert subjects == [("shop", ""), ("shop", "a"), ("shop", "b"), ("shop-2", "")]
+
+
+def test_pattern_that_matches_the_name_of_the_monitor_permission_does_not_grant_it() -> None:
+    right = AclRegister("u", f"{MONITOR[0]}*", 1, level=AccessLevel.ADMIN)
+    registry = registry_of(AclRegister("u", "", 1, 1, 1), right)
+    assert registry.level("u", MONITOR) == AccessLevel.NONE

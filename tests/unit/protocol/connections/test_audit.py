@@ -3,7 +3,7 @@
 import json
 
 from kvorum.model.rate_limits import REQUESTS
-from kvorum.model.tables import DEAD_LETTERS
+from kvorum.model.tables import DEAD_LETTERS, LEASES
 from kvorum.model.trigger_state import state_key
 from kvorum.model.users import OWNER, AccessLevel
 from kvorum.protocol.connections.audit import arguments_of
@@ -91,6 +91,13 @@ def test_deleted_dead_letters_and_dropped_triggers_are_audited():
     ]
 
 
+def test_deletion_of_a_similar_record_in_another_shared_table_is_not_audited():
+    node, client = with_operator()
+    leases = node.one.create(LEASES, resolution="atomic")
+    client.set(leases, b"key", b"", sort_key_of("mail", LETTERS).encode(), TOMBSTONE)
+    assert changes(node) == []
+
+
 def test_backup_is_audited_once_for_each_connection():
     node, client = with_operator()
     for each in (client, client, node.native("operator")):
@@ -123,6 +130,16 @@ def test_stated_purpose_does_not_hide_a_transfer():
     for each in (client, client, node.native("operator")):
         each.set(restoring, b"k", b"record", flags=WHOLE_RECORD | TOMBSTONE)
     assert bulk_access(node) == [("backup", "", None), *[("restore", "orders", None)] * 2]
+
+
+def test_only_an_administrators_whole_record_in_a_temporary_table_counts_as_a_restore():
+    node, client = with_operator()
+    restoring = node.one.create(f"orders.restoring-{'0' * 16}")
+    node.change_user("shop", {"orders": AccessLevel.READ})
+    client.set(restoring, b"k", b"value")
+    client.set(node.one.create("orders"), b"k", b"record", flags=WHOLE_RECORD | TOMBSTONE)
+    node.native("shop").set(restoring, b"k", b"record", flags=WHOLE_RECORD | TOMBSTONE)
+    assert bulk_access(node) == []
 
 
 def test_every_form_of_a_key_is_recognized_as_a_secret():

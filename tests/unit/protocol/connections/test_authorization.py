@@ -107,6 +107,7 @@ GET = get_frame(1, 0, ID, b"k", NONE, 0, 255)
 FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
     *((encode(request), wanted) for request, wanted in REQUESTS_AND_USERS),
     (GET, READ),
+    (get_frame(1, LEADER_SCAN, ID, b"k", NONE, 0, 255), READ),
     (get_frame(1, LEADER_SCAN, b"dropped\0", b"k", NONE, 0, 255), OWN),
     (put_frame(1, 0, ID, *PUT), WRITE),
     (put_frame(1, TOMBSTONE | WHOLE_RECORD, ID, *PUT), ADMIN),
@@ -161,6 +162,12 @@ def test_user_cannot_send_internal_cluster_messages() -> None:
     assert permission_errors(harness, access, Caller("writer", 1), update)
 
 
+def test_request_for_which_the_node_has_no_handler_needs_an_administrator() -> None:
+    harness, access = secure_node()
+    query = encode(DynamoQuery(1, "ListTables", b"{}"))
+    assert permission_errors(harness, access, Caller("writer", 1), query)
+
+
 def test_change_of_rights_applies_to_the_next_request() -> None:
     harness, access = secure_node()
     get, caller = GET, Caller("reader", 1)
@@ -177,6 +184,7 @@ def test_change_of_rights_applies_to_the_next_request() -> None:
     harness.node.tables.learn([], [AclRegister("writer", "", 1, 2, 2)])
     [text] = permission_errors(harness, access, Caller("writer", 1), get)
     assert "was revoked" in text
+    assert harness.env.events.count("not_allowed") == 2
     assert permission_errors(harness, access, Caller("writer", 2), get) == []
 
 
@@ -216,6 +224,30 @@ def test_denied_cluster_request_does_not_suggest_creating_a_table() -> None:
     [text] = permission_errors(harness, access, Caller("reader", 1), encode(TopQuery(1, 1000, 10)))
     assert_mentions(text, "kvorum user set reader --admin '*'")
     assert "kvorum table create" not in text
+
+
+@pytest.mark.parametrize(
+    ("level", "tables", "option"),
+    [
+        (AccessLevel.READ, MONITOR, "--monitor"),
+        (AccessLevel.ADMIN, "default", "--admin default"),
+        (AccessLevel.WRITE, "defects", "--write defects"),
+        (AccessLevel.ADMIN, "kvorum.locks", "--admin kvorum.locks"),
+    ],
+)
+def test_refusal_suggests_only_the_missing_right(level, tables, option) -> None:
+    _, access = secure_node()
+    refusal = access.refusal(Caller("reader", 1), RequiredRight(level, tables))
+    assert str(refusal).endswith(f"run: kvorum user set reader {option}")
+
+
+def test_flag_of_a_get_means_nothing_in_a_put_and_vice_versa() -> None:
+    harness, access = secure_node()
+    for frame in (
+        get_frame(1, WHOLE_RECORD, ID, b"k", NONE, 0, 255),
+        put_frame(1, LEADER_SCAN, b"dropped\0", *PUT),
+    ):
+        assert permission_errors(harness, access, Caller("writer", 1), frame) == []
 
 
 def test_throttled_user_is_told_when_to_retry() -> None:
@@ -266,6 +298,7 @@ def test_login_requires_a_valid_key_of_an_existing_user() -> None:
     ]:
         assert access.log_in(name, key, "10.0.0.9:5") is None
     assert harness.env.events == ["login_refused"] * 6
+    assert harness.env.counters.logins_refused == 6
     assert [detail.get("user") for _, detail in harness.env.reported[-3:]] == [None, None, OWNER]
 
 

@@ -2,9 +2,10 @@
 
 import pytest
 
-from kvorum.errors import NOT_ALLOWED
+from kvorum.errors import NOT_ALLOWED, NotAllowed
 from kvorum.model.table_owners import owner_of_name
 from kvorum.model.users import OWNER, AccessLevel
+from kvorum.protocol.connections.authorization import Caller
 from kvorum.wire.client_frames import WHOLE_RECORD
 from kvorum.wire.messages import TableCreate, TableDrop, TableList, TableQuery, TableSet
 from kvorum.wire.messages.listing import KeysQuery
@@ -98,7 +99,18 @@ def test_dynamodb_table_may_have_a_name_that_resembles_a_storage_table():
 def test_temporary_table_of_a_restore_belongs_to_the_restored_table():
     node = SecureNode()
     restoring = node.one.create(f"orders.restoring-{DIGEST}")
-    node.change_user("shop", {"orders": AccessLevel.READ})
+    node.change_user("shop", {"orders": AccessLevel.WRITE})
     node.change_user("other", {"orders.*": AccessLevel.ADMIN})
     assert not is_denied(node.native("shop").get(restoring, b"k"))
+    assert not is_denied(node.native("shop").set(restoring, b"k", b"v"))
     assert is_denied(node.native("other").get(restoring, b"k"))
+
+
+def test_late_response_from_a_dropped_storage_table_needs_the_right_to_its_dynamodb_table():
+    node, stored = with_dynamodb_table("shop")
+    node.change_user("shop", {"dynamodb.shop": AccessLevel.READ})
+    node.change_user("other", {"dynamodb.shop.*": AccessLevel.ADMIN})
+    node.native(OWNER).ask(TableDrop(1, stored.name))
+    assert node.access.review(Caller("shop", 1), stored.id, b"response") == b"response"
+    with pytest.raises(NotAllowed):
+        node.access.review(Caller("other", 1), stored.id, b"response")

@@ -36,6 +36,7 @@ def test_old_credentials_cannot_issue_a_key(node: SecureNode, user: str, change)
     assert node.one.node.tables.users.all() == users
     assert node.reports("change_ended")[1:] == []
     assert [line["user"] for line in node.reports("not_allowed")] == [user] * 2
+    assert node.one.env.counters.not_allowed == 2
 
 
 def test_old_credentials_can_still_revoke(node: SecureNode) -> None:

@@ -12,7 +12,8 @@ from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, OWN_TABLES, option_of
 from kvorum.model.trigger_state import state_key
 from kvorum.model.users import MONITOR, OWNER, AccessLevel
-from kvorum.wire.client_frames import LEADER_SCAN, TOMBSTONE
+from kvorum.protocol.connections.authorization import Caller
+from kvorum.wire.client_frames import LEADER_SCAN, TOMBSTONE, refused_frame
 from kvorum.wire.messages import ExplainQuery, LocalQuery, TableCreate, TableList
 from kvorum.wire.messages.changes import NOW, OLDEST, ChangesQuery, WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerList, ConsumerOpen
@@ -137,6 +138,12 @@ def test_monitor_reads_the_progress_of_all_triggers_but_no_dead_letter(shared):
 def test_source_that_the_node_does_not_know_yet_is_a_transient_error():
     node = Teams()
     assert node.shop.get(node.shared, state_key(b"unknown!").encode()).code == OVERLOADED
+
+
+def test_reader_of_all_tables_reaches_a_record_whose_source_the_node_does_not_know():
+    node, key = Teams(), state_key(b"unknown!").encode()
+    node.change_user("shop", {"*": AccessLevel.READ}, "set")
+    assert node.shop.set(node.shared, key, b"letter").acks
 
 
 @pytest.mark.parametrize("name", ["carts", "c" * 100])
@@ -304,3 +311,37 @@ def test_highest_of_overlapping_rights_applies():
     node = Teams()
     node.change_user("shop", {"prod*": AccessLevel.WRITE}, "set")
     assert not is_denied(node.shop.set(node.ids["products"], b"key", b"value"))
+
+
+def test_scan_without_the_right_to_the_shared_table_is_told_of_that_right():
+    node = Teams()
+    node.change_user("guest", {"products": AccessLevel.READ})
+    assert f"--read {DEAD_LETTERS}" in node.native("guest").get(node.shared, b"", LEADER_SCAN).text
+
+
+def test_late_response_from_a_consumers_receipts_reaches_its_team():
+    node = Teams()
+    products = node.ids["products"]
+    node.owner.ask(ConsumerOpen(1, products, "copy", True))
+    receipts = node.one.node.registry.by_name(ConsumerId(products, "copy", 0).receipts_table)
+    assert node.access.review(Caller("shop", 1), receipts.id, b"response") == b"response"
+
+
+def test_late_error_about_a_shared_or_unknown_table_is_passed_on():
+    node, error = Teams(), refused_frame(1, OVERLOADED, "busy")
+    for table_id in (node.shared, b"no table"):
+        assert node.access.review(Caller("shop", 1), table_id, error) == error
+
+
+@pytest.mark.parametrize("is_monitor", [False, True])
+def test_only_lists_that_are_filtered_wait_for_the_full_names_of_tables(is_monitor):
+    node, prefix = Teams(), "p" * 95
+    node.owner.dynamodb("CreateTable", **table(f"{prefix}-shop", "id"))
+    node.change_user("shop", {f"dynamodb.{prefix}-shop": AccessLevel.READ}, "set")
+    if is_monitor:
+        node.change_user("shop", {MONITOR: AccessLevel.READ}, "set")
+    node.one.node.tables.long_names._names.clear()  # As on a node that has not opened the table.
+    query = RangeQuery(1, node.shared, node.own, b"", None, False, 9, True)
+    assert node.shop.ask(query).rows
+    refusal = node.access.request_refusal(Caller("shop", 1), TableList(1))
+    assert (refusal is None) == is_monitor

@@ -3,12 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.raft.append_entries import IN_SYNC, LOG_START, encode_append_entries
-from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry
+from kvorum.features.atomic.raft.append_entries import LOG_MISMATCH, encode_rejection
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.hung_disks import HungDisks
-from kvorum.features.atomic.raft.leader import PendingRequest
 from kvorum.features.atomic.raft.log import Role
 from kvorum.features.rebalancing.primary_region_change import start_promotion
 from kvorum.model.cluster.topology import HomeChange
@@ -16,94 +13,12 @@ from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.replicas.reap_generations import make_generation as term_of
 from kvorum.storage.flush import sync_now
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
-from tests.support.fakes.recording import OneNode
+from tests.support.fakes.raft_owner import PARTITION, Owner, Read
+from tests.support.fakes.recording import a_record
 from tests.support.members import next_epoch, some_topology
 
-PARTITION = 0
 UNSYNCED = {"granted": False, "is_unsynced": True}
 LOST_DATA = {"is_voting": False}
-
-
-class Read(PendingRequest):
-    outcome = "waiting"
-
-    def on_committed(self, leader):
-        self.outcome = "served"
-
-    def on_leadership_lost(self):
-        self.outcome = "refused"
-
-
-class Owner(OneNode):
-    """Member 1 of a Raft group. The test plays the other owners."""
-
-    def __init__(self, owners=3, topology=None):
-        super().__init__(count=owners, n=owners, topology=topology)
-        self.connect()
-        self.node.confirmation.met |= dict.fromkeys(self.others, False)
-
-    @property
-    def raft(self):
-        return self.node.feature(AtomicTables)
-
-    @property
-    def log(self):
-        return self.raft.groups.open(PARTITION)
-
-    @property
-    def epoch(self):
-        return self.raft.groups.epoch_of(PARTITION)
-
-    @property
-    def has_committed(self):
-        return self.log.applied_index == self.log.last_index
-
-    def sent(self, kind):
-        return [message for _, message in self.env.sent if isinstance(message, kind)]
-
-    def with_entries(self):
-        """Receive two entries from member 2 in its fifth term."""
-        term = term_of(5, 2)
-        entries = [
-            encode_entry(term, self.env.wall, FIRST_ENTRY_ID),
-            encode_entry(term, self.env.wall),
-        ]
-        body = encode_append_entries(term, 0, 0, 0, 0, LOG_START | IN_SYNC, entries)
-        self.raft.follower.on_append_entries(PARTITION, self.epoch, body)
-        self.sync()
-        return self
-
-    def campaign(self):
-        self.raft.elections.campaign(self.log)
-        self.sync()
-        return self
-
-    def receive_vote(self, member, **fields):
-        vote = RequestVoteResponse(PARTITION, self.epoch, self.log.term, True, self.log.term)
-        self.node.on_control(member, replace(vote, **fields))
-
-    def receive_request(self, member=2, **fields):
-        request = RequestVote(PARTITION, self.epoch, term_of(9, member), term_of(5, 2), 2)
-        self.node.on_control(member, replace(request, **fields))
-
-    def elect(self):
-        self.campaign()
-        for member in self.ring.owners(PARTITION):
-            if member != self.me:
-                self.receive_vote(member)
-        return self
-
-    def replicate_to(self, *members):
-        for member in members:
-            self.accepts(member)
-            self.marks(member)
-
-    def begin_read(self):
-        self.sync()
-        self.replicate_to(*self.others)
-        read = Read()
-        self.log.leadership.wait_for_commit(read, written=False)
-        return read
 
 
 def test_vote_is_sent_only_after_its_term_is_synced():
@@ -288,3 +203,49 @@ def test_sync_of_the_leader_does_not_cover_an_entry_that_was_appended_meanwhile(
     leader.node.on_durable()
     leader.replicate_to(2)
     assert leader.log.applied_index == leader.log.last_index - 1
+
+
+def test_late_sync_ack_does_not_count_after_the_follower_has_rejected_entries():
+    leader = Owner().elect()
+    leader.sync()
+    leader.accepts(2)
+    applied = leader.log.applied_index
+    leader.log.leadership.append(NO_PUT_ID, [])
+    leader.answers(2, a_record(encode_rejection(LOG_MISMATCH, leader.log.term, 0)))
+    leader.marks(2)
+    assert leader.log.applied_index == applied
+
+
+def test_response_waits_for_its_own_cross_check_and_delays_no_other():
+    owner = Owner().elect()
+    owner.sync()
+    leader, checked, plain = owner.log.leadership, Read(), Read()
+    leader.wait_for_commit(checked, written=True, check=b"check")
+    leader.wait_for_commit(plain, written=True)
+    owner.replicate_to(2)
+    assert (checked.outcome, plain.outcome) == ("waiting", "served")
+    leader.checks.close(checked.check)
+    leader.advance_commit_index()
+    assert checked.outcome == "served"
+
+
+def test_learner_in_the_next_primary_region_does_not_vote():
+    topology = some_topology(6, 3, regions=("eu", "us"))
+    learner = Owner(topology=topology, me=2)
+    begun = start_promotion(next_epoch(topology, voters=(1, 3, 5), next_member=7), 1, "us")
+    learner.learn(begun, teller=5)
+    assert learner.raft.groups.primary_region.accepts_entries(PARTITION)
+    learner.receive_request(3)
+    learner.sync()
+    assert not learner.sent(RequestVoteResponse)
+
+
+def test_leader_that_steps_down_while_it_responds_serves_no_further_request():
+    owner = Owner().elect()
+    owner.sync()
+    first, second = Read(), Read()
+    first.on_committed = lambda leader: owner.raft.groups.step_down(owner.log)
+    for read in (first, second):
+        owner.log.leadership.wait_for_commit(read, written=True)
+    owner.replicate_to(2)
+    assert second.outcome == "refused"
