@@ -56,6 +56,7 @@ def test_quorum_error_says_whether_nodes_or_disks_are_lacking() -> None:
     assert shortage_error(0b111, 0b000, w=2, disk_needed=1) is None
     assert "only 1 eligible" in str(shortage_error(0b001, 0b000, w=2, disk_needed=1))
     assert_mentions(str(shortage_error(0b011, 0b011, w=2, disk_needed=1)), "only 0", "on disk")
+    assert "disk of 1 node" in str(shortage_error(0b011, 0b011, w=2, disk_needed=1))
 
 
 def test_fallback_disk_makes_a_put_durable_while_its_partition_moves() -> None:

@@ -12,7 +12,9 @@ from kvorum.client.locks.lease import Lease
 from kvorum.client.locks.observed_versions import ObservedVersions
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops.requests import Put
+from kvorum.client.runtime.call_deadline import SHORTEST_LIMIT_US
 from kvorum.model.lease_record import RESERVED, LeaseRecord
+from kvorum.model.table_options import LONGEST_TTL_SECONDS
 from kvorum.model.tables import LOCKS
 from kvorum.testing import Cluster
 
@@ -161,16 +163,17 @@ def test_write_in_an_outage_ends_with_the_lease(cluster, client, renewals):
     assert renewals[0]() is None
 
 
-def test_single_attempt_gets_a_free_lock_although_its_node_dies_during_the_write(cluster, client):
+@pytest.mark.parametrize("fault", [Cluster.kill, Cluster.pause])
+def test_single_attempt_gets_a_free_lock_although_its_node_fails_meanwhile(cluster, client, fault):
     lock, run = client.lock("job"), client.runtime.run
 
-    def kill_and_run(request):
+    def fail_and_run(request):
         if isinstance(request, Put):
-            cluster.kill(node, at_once=True)
+            fault(cluster, node, at_once=True)
         return run(request)
 
     for node in "abc":
-        client.runtime.run = kill_and_run
+        client.runtime.run = fail_and_run
         assert lock.acquire(blocking=False)
         client.runtime.run = run
         lock.release()
@@ -220,3 +223,73 @@ def test_lease_is_lost_at_once_if_its_renewal_finds_the_table_dropped(cluster, c
     assert lease.remaining_us
     assert renewals[0]() is None
     assert not lease.remaining_us
+
+
+def test_outage_during_the_write_of_an_acquisition_is_reported_within_its_timeout(cluster, client):
+    lock, run = client.lock("job"), client.runtime.run
+
+    def pause_and_run(request):
+        if isinstance(request, Put):
+            client.runtime.run = run
+            cluster.pause("abc", at_once=True)
+        return run(request)
+
+    client.runtime.run = pause_and_run
+    began = cluster.now
+    with pytest.raises(kvorum.KvorumError):
+        lock.acquire(timeout=0.5)
+    assert cluster.now - began < SHORTEST_LIMIT_US + SECOND // 2
+
+
+def test_write_pauses_between_attempts_that_are_refused(client):
+    lease, attempts = acquired(client), []
+
+    def refuse(request):
+        attempts.append(request)
+        assert len(attempts) < 100
+        raise kvorum.QuorumNotMet("the client is cut off")
+
+    client.runtime.run = refuse
+    with pytest.raises(kvorum.LockLost):
+        lease.write(b"position")
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_expiry_is_reported_but_a_release_is_not(cluster, client, renewals, caplog, is_released):
+    losses = []
+    lease = acquired(client, on_lost=lambda: losses.append(lease.loss))
+    if is_released:
+        lease.release()
+    cluster.sleep(2)
+    assert renewals[0]() is None
+    assert losses == ([] if is_released else ["it could not be renewed within its time to live"])
+    assert ("was lost" in caplog.text) != is_released
+
+
+@pytest.mark.parametrize(("has_queue", "count"), [(False, 0), (True, 2)])
+def test_only_a_lease_with_a_queue_counts_its_writes_for_the_waiters(client, has_queue, count):
+    acquired(client, has_queue=has_queue).write(b"")
+    assert LeaseRecord.decode(client.table(LOCKS).get("job").value).renewal == count
+
+
+def test_lease_can_have_the_longest_time_to_live_of_a_record(client):
+    assert Lease(client.runtime, LOCKS, "job", LONGEST_TTL_SECONDS * SECOND).acquire(0)
+
+
+def test_lease_that_is_checked_before_its_acquisition_is_not_lost(client):
+    lease = Lease(client.runtime, LOCKS, "job", TTL)
+    assert not lease.remaining_us
+    assert lease.acquire(0)
+    assert lease.remaining_us
+
+
+def test_lease_need_not_wait_for_its_predecessor_whose_release_has_failed(client, monkeypatch):
+    def refuse(request):
+        raise kvorum.QuorumNotMet("the client is cut off")
+
+    predecessor = acquired(client)
+    with monkeypatch.context() as outage:
+        outage.setattr(client.runtime, "run", refuse)
+        predecessor.release()
+    assert client.table(LOCKS).get("job")
+    assert acquired(client, predecessor=predecessor).token > predecessor.token

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.base.durations import BALLOT_TIMEOUT
+from kvorum.base.durations import BALLOT_TIMEOUT, VOTER_STARTUP
 from kvorum.features.rebalancing import paxos
 from kvorum.features.rebalancing.controller import RebalanceController
-from kvorum.features.rebalancing.paxos import TopologyPaxos
+from kvorum.features.rebalancing.paxos import Proposal, TopologyPaxos
 from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
@@ -517,9 +517,37 @@ def test_restarted_voter_responds_to_a_waiting_proposer_once_it_has_heard_the_ot
     deliver(world, Prepare)
     assert not pending_indexes(world, Promise, sender=2)
     world.gossip_all()
-    world.members[2].paxos.vote_if_possible()
+    for _ in range(2):
+        world.members[2].paxos.vote_if_possible()
     world.members[2].store.sync()
-    assert pending_indexes(world, Promise, sender=2)
+    assert len(pending_indexes(world, Promise, sender=2)) == 1
+
+
+def test_voter_that_has_long_been_running_drops_a_prepare_that_it_may_not_grant() -> None:
+    world = bootstrapped_cluster(3)
+    world.pass_time(VOTER_STARTUP.us + 1)
+    voter = world.members[2]
+    voter.conditions.find = lambda actions: "a condition"
+    world.members[1].propose()
+    deliver(world, Prepare)
+    voter.conditions.find = lambda actions: None
+    voter.paxos.vote_if_possible()
+    voter.store.sync()
+    assert not pending_indexes(world, Promise, sender=2)
+
+
+@pytest.mark.parametrize("is_offered", [False, True])
+def test_proposal_can_be_withdrawn_only_until_voters_are_asked_to_accept_it(is_offered) -> None:
+    world, proposal = bootstrapped_cluster(3), Proposal()
+    proposer = world.members[1]
+    topology = proposer.ring.topology
+    proposer.paxos.propose(successor_of(topology, 1, list(topology.members)), proposal)
+    deliver(world, Prepare)
+    if is_offered:
+        deliver(world, Promise)
+    assert proposer.paxos.withdraw(proposal) != is_offered
+    world.settle()
+    assert (3 in world.chosen) == is_offered
 
 
 def in_accept_phase(members: int) -> PaxosCluster:
@@ -537,6 +565,13 @@ def test_topology_is_chosen_only_once_a_majority_has_accepted_it() -> None:
     assert 3 not in world.chosen
     deliver(world, Accepted, sender=2)
     assert 3 in world.chosen
+
+
+def test_chosen_topology_is_spread_once_although_further_voters_accept_it() -> None:
+    world, spread = in_accept_phase(3), []
+    world.members[1].topology_sync.spread = lambda topology, others: spread.append(topology.epoch)
+    world.settle()
+    assert spread == [3]
 
 
 def test_acceptances_of_an_abandoned_ballot_do_not_count_for_the_next() -> None:

@@ -1,7 +1,9 @@
 """Which responses complete a read, if nodes share machines or the data may be in another region."""
 
+import pytest
 from msgspec.structs import replace
 
+from kvorum.protocol.requests.replica_set import ReplicaSets
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.machine_topologies import machines_topology
 from tests.support.members import some_topology
@@ -36,3 +38,35 @@ def test_fallback_node_reads_another_region_if_no_local_owner_responds():
     (remote,) = filter(harness.asked, (2, 4))
     harness.answers(remote, a_record(BOOK))
     assert harness.client.found()
+
+
+def test_read_that_an_owner_has_answered_asks_no_other_region():
+    harness = OneNode(topology=some_topology(4, 2, regions=("eu", "us"))).connect()
+    partitions = list(range(harness.ring.partitions))
+    for member in harness.others:
+        harness.node.catch_up.on_synced(member, partitions, whole=partitions)
+    harness.get(r=2)
+    harness.answers(3, a_record(BOOK))
+    assert harness.client.found()
+
+
+@pytest.mark.parametrize(
+    ("machines", "owners", "responding", "r", "needs_all", "missing"),
+    [
+        (3, (1, 3, 5), (1, 2), 2, False, 1),
+        (3, (1, 3, 5), (1, 4), 2, False, 0),
+        (2, (1, 3, 4), (1, 2), 2, False, 0),
+        (2, (1, 3, 4), (1, 2), 2, True, 1),
+        (2, (1, 3, 4), (1, 2, 3), 3, True, 0),
+    ],
+)
+def test_read_with_a_fallback_node_spans_enough_machines_to_overlap_with_every_put(
+    machines, owners, responding, r, needs_all, missing
+):
+    topology = machines_topology(machines, 2)  # Nodes 1 and 2 share a machine, and so on.
+    fallbacks = tuple(one.id for one in topology.members if one.id not in owners)
+    entries = tuple(replace(one, owners=owners, fallbacks=fallbacks) for one in topology.partitions)
+    harness = OneNode(topology=replace(topology, partitions=entries))
+    replicas = ReplicaSets(harness.node).of(harness.key())
+    nodes = sum(replicas.bits[member] for member in responding)
+    assert replicas.missing_for_read(nodes, r, needs_all) == missing

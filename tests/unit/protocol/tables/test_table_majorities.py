@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.base.durations import QUERY_TIMEOUT
 from kvorum.model.tables import DEFAULT_TABLE, TableSettings
 from kvorum.storage.store import Store
 from kvorum.wire.messages import (
@@ -67,6 +68,37 @@ def test_change_waits_for_each_disk_of_its_majority(change, order):
     cluster[1].client.message(TableAnswer)
 
 
+@pytest.mark.parametrize(("synced", "late"), [((), "a, b, c"), ((1,), "b, c"), ((2,), "a, c")])
+def test_unknown_outcome_arrives_in_time_and_names_the_voters_with_late_disks(synced, late):
+    cluster = begin(TableDrop(2, "carts"))
+    cluster.settle()
+    for member in synced:
+        cluster.sync(member)
+    cluster[1].advance(cluster[1].config.request_timeout_ms * 1000 - 1)
+    assert f": {late}." in cluster[1].client.unknown().text
+    cluster.sync()
+    assert not cluster[1].client.payloads
+
+
+def test_other_voters_are_a_majority_without_the_disk_of_the_coordinator():
+    cluster = begin(TableDrop(2, "carts"))
+    cluster.settle()
+    cluster.sync(2, 3)
+    cluster[1].advance(QUERY_TIMEOUT.us)
+    assert not cluster[1].client.message(TableAnswer).unreached
+
+
+def test_change_ends_after_one_round_if_its_voters_are_gone_and_is_not_sent_again():
+    cluster = begin(TableDrop(2, "carts"))
+    cluster.stop(1)
+    cluster[1].advance(QUERY_TIMEOUT.us)
+    cluster[1].client.unknown()
+    cluster[1].env.sent.clear()
+    cluster.join(1, 2)
+    updates = [one for _, one in cluster[1].env.sent if isinstance(one, TablesUpdate)]
+    assert not [one for one in updates if one.number and one.tables]
+
+
 def test_only_voter_needs_no_confirmation_of_its_new_table():
     node = OneNode(count=1, n=1)
     assert node.node.tables.voters.is_confirmed(node.create("carts"))
@@ -88,6 +120,18 @@ def test_voter_that_cannot_write_responds_only_to_queries(query, monkeypatch):
     assert (voter.node.on_control(2, TablesUpdate(7, [], **query)) is not None) == bool(query)
 
 
+@pytest.mark.parametrize("is_writable", [False, True])
+def test_voter_confirms_a_table_that_it_already_has_only_if_it_can_write(is_writable, monkeypatch):
+    voter, tables = OneNode().connect(), [TableSettings("carts", b"carts-id", 1, 1)]
+    voter.node.on_control(2, TablesUpdate(0, tables))
+    voter.sync()
+    monkeypatch.setattr(Store, "writable", is_writable)
+    responses = [voter.node.on_control(2, TablesUpdate(7, tables))]
+    responses += [message for _, message in voter.env.sent]
+    confirmed = [one.number for one in responses if isinstance(one, TablesUpdated)]
+    assert confirmed == ([7] if is_writable else [])
+
+
 def test_new_table_is_confirmed_only_once_most_voters_are_known_to_have_it():
     node = OneNode(2, count=5).connect()
     table = TableSettings("carts", b"carts-id", 1, 1)
@@ -107,6 +151,7 @@ def test_drop_waits_briefly_for_voters_that_are_reconnecting():
     cluster.join(2, 1)
     cluster.live(2)
     assert cluster[1].client.message(TableAnswer).tables[0].dropped
+    assert cluster[1].client.in_flight == 0
 
 
 def test_restarted_node_drops_a_table_only_after_it_has_synced_the_tables():
