@@ -163,17 +163,17 @@ def test_write_in_an_outage_ends_with_the_lease(cluster, client, renewals):
     assert renewals[0]() is None
 
 
-@pytest.mark.parametrize("fault", [Cluster.kill, Cluster.pause])
-def test_single_attempt_gets_a_free_lock_although_its_node_fails_meanwhile(cluster, client, fault):
+def test_single_attempt_gets_a_free_lock_although_its_node_dies_during_the_write(cluster, client):
     lock, run = client.lock("job"), client.runtime.run
 
-    def fail_and_run(request):
+    def kill_and_run(request):
         if isinstance(request, Put):
-            fault(cluster, node, at_once=True)
+            assert request.repeatable, "otherwise a lost response would end the attempt"
+            cluster.kill(node, at_once=True)
         return run(request)
 
     for node in "abc":
-        client.runtime.run = fail_and_run
+        client.runtime.run = kill_and_run
         assert lock.acquire(blocking=False)
         client.runtime.run = run
         lock.release()

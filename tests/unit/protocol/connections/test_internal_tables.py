@@ -110,7 +110,8 @@ def test_late_response_from_a_dropped_storage_table_needs_the_right_to_its_dynam
     node, stored = with_dynamodb_table("shop")
     node.change_user("shop", {"dynamodb.shop": AccessLevel.READ})
     node.change_user("other", {"dynamodb.shop.*": AccessLevel.ADMIN})
-    node.native(OWNER).ask(TableDrop(1, stored.name))
+    node.native(OWNER).dynamodb("DeleteTable", TableName="shop")
+    assert node.one.node.registry.by_id(stored.id).dropped
     assert node.access.review(Caller("shop", 1), stored.id, b"response") == b"response"
     with pytest.raises(NotAllowed):
         node.access.review(Caller("other", 1), stored.id, b"response")

@@ -74,7 +74,7 @@ def test_unknown_outcome_arrives_in_time_and_names_the_voters_with_late_disks(sy
     cluster.settle()
     for member in synced:
         cluster.sync(member)
-    cluster[1].advance(cluster[1].config.request_timeout_ms * 1000 - 1)
+    cluster.advance(cluster[1].config.request_timeout_ms * 1000 - 1)
     assert f": {late}." in cluster[1].client.unknown().text
     cluster.sync()
     assert not cluster[1].client.payloads

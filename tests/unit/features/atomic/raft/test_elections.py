@@ -1,5 +1,7 @@
 """When an owner votes and campaigns, after restarts, with slow disks and with an active leader."""
 
+from functools import partial
+
 import pytest
 
 from kvorum.base.durations import ELECTION_TIMEOUT, HEARTBEAT_RESPONSE, LEADER_CONTACT
@@ -115,17 +117,32 @@ def test_candidate_forwards_its_requests_to_a_voter_that_reaches_the_leader(is_c
     assert owner.env.forward_wanted == ([2] if is_candidate else [])
 
 
+@pytest.mark.parametrize("is_sync_ack_later", [False, True])
 @pytest.mark.parametrize(("responding", "role"), [([2], Role.LEADER), ([], Role.FOLLOWER)])
-def test_idle_leader_yields_to_a_candidate_only_if_its_heartbeats_fail(responding, role):
+def test_idle_leader_yields_only_if_its_heartbeats_fail(responding, role, is_sync_ack_later):
     leader = Owner().elect()
     leader.sync()
     leader.replicate_to(2)
     leader.accepts(3)
     leader.env.now += LEADER_CONTACT.us
-    leader.marks(3)  # A late sync ack says nothing about the present.
-    for _ in range(2):
-        leader.receive_request(3, last_term=leader.log.term, last_index=leader.log.last_index)
-        for member in responding:
-            leader.accepts(member)
-        leader.env.now += HEARTBEAT_RESPONSE.us + 1
+    challenge = partial(
+        leader.receive_request, 3, last_term=leader.log.term, last_index=leader.log.last_index
+    )
+    sync_ack = partial(leader.marks, 3)  # It is late, and says nothing about the present.
+    for event in (challenge, sync_ack) if is_sync_ack_later else (sync_ack, challenge):
+        event()
+    for member in responding:
+        leader.accepts(member)
+    leader.env.now += HEARTBEAT_RESPONSE.us + 1
+    challenge()
     assert leader.log.role is role
+
+
+def test_leader_needs_no_periodic_work_once_all_followers_have_its_entries():
+    leader = Owner().elect()
+    read = leader.begin_read()
+    assert PARTITION in leader.raft.groups.active_leaders
+    for member in leader.others:
+        leader.accepts(member)
+    assert read.outcome == "served"
+    assert PARTITION not in leader.raft.groups.active_leaders
