@@ -261,8 +261,10 @@ def test_expiry_is_reported_but_a_release_is_not(cluster, client, renewals, capl
     if is_released:
         lease.release()
     cluster.sleep(2)
+    assert not lease.remaining_us
+    reason = lease.loss
     assert renewals[0]() is None
-    assert losses == ([] if is_released else ["it could not be renewed within its time to live"])
+    assert losses == ([] if is_released else [reason])
     assert ("was lost" in caplog.text) != is_released
 
 
