@@ -113,7 +113,7 @@ SAFETY: Final = {
                 "client/locks/lease.py",
                 "_take _payload_if_free _time_to_takeover _write _put _renew",
             ),
-            *_functions("client/locks/lease_puts.py", "is_own begin_from adopt to_hold on_stored"),
+            *_functions("client/locks/lease_puts.py", "is_own begin_from adopt to_hold"),
             *_functions(
                 "client/locks/tenure.py",
                 "_is_forked _has_run_out remaining_us has_ended check _extend _time_to_renewal",
