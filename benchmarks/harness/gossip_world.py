@@ -90,7 +90,7 @@ class GossipNode(Environment):
             tables=SameTables(),
             timers=self.timers,
             handshakes=self,
-            clocks=self,
+            peer_clocks=self,
             config=world.config,
             ring=SimpleNamespace(is_remote=lambda member: False, machines=world.machines),
         )

@@ -106,7 +106,7 @@ class OneMember:
             topology_sync=self.documents,
             tables=self.documents,
             handshakes=self.documents,
-            clocks=SimpleNamespace(on_response=lambda *_: None, confirmed_wall=0),
+            peer_clocks=SimpleNamespace(on_response=lambda *_: None, confirmed_wall=0),
             ring=ring,
             confirmation=confirmation,
         )

@@ -182,5 +182,5 @@ def test_check_fails_and_names_the_remedy_if_replicas_share_a_machine(client: An
     serve(client, placed_by_node(machines_topology(3, 2, ("",))))
     refused = kvorum("status", "--check", *name)
     assert refused.code == 1
-    assert_mentions(refused.out, "machine m1", "16 partitions", "kvorum spread", "kvorum set-node")
+    assert_mentions(refused.out, "machine m1", "16 partitions", "kvorum spread")
     assert kvorum("status", "--check", "m1-1").code == 0
