@@ -34,7 +34,6 @@ class FakeComponents:
         self.epochs: dict[int, int] = {}
         self.known: list[TableSettings] = []
         self.learned: list[object] = []
-        self.told: list[int] = []
         self.heard: list[tuple[int, bytes]] = []
 
     # The topology.
@@ -49,9 +48,6 @@ class FakeComponents:
 
     def everything(self) -> tuple[list[TableSettings], list[AclRegister]]:
         return self.known, []
-
-    def send_all(self, member: int) -> None:
-        self.told.append(member)
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister]) -> None:
         self.learned += [*tables, *users]

@@ -3,6 +3,7 @@
 from kvorum.model.cluster.member_status import INCARNATION_MAX, MemberState, MemberStatus
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.peers.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
+from kvorum.wire.messages import TablesUpdate
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPullResponse, TopologyPush
 from tests.support.fakes.membership import EPOCH, VERSION, OneMember, initial_belief, news_of
 
@@ -138,9 +139,10 @@ def test_requester_of_a_full_state_sync_sends_back_what_the_peer_lacks() -> None
     payload = news_of(2)
     payload.tables.append(carts)
     payload.tables_version = VERSION + 1
+    known = harness.documents.known = [TableSettings("orders", b"table 02", 2, 2)]
     harness.hear(2, PushPullResponse(5, payload, b"epoch 4"))
     assert harness.documents.learned == [carts, b"epoch 4"]
-    assert harness.documents.told == [2]
+    assert harness.sent(TablesUpdate) == [(2, TablesUpdate(0, known, []))]
     payload.topology_epoch = EPOCH - 1
     harness.hear(2, PushPullResponse(6, payload))
     assert harness.sent(TopologyPush) == [(2, TopologyPush(b"epoch 3"))]
