@@ -7,6 +7,9 @@ is compared with NumPy's.
 
 For the latency, one client sends GetItem requests to all nodes in turn, first
 alone and then while another client searches without a pause.
+
+Disk space is that of one node, which stores each item and its index entry. It
+is measured after a restart has moved the write-ahead log into the engine.
 """
 
 import json
@@ -25,8 +28,9 @@ import typer
 from rich.console import Console
 
 from benchmarks.harness import results as result_files
-from benchmarks.harness.clusters import ClusterFailed, kvorum_cluster
+from benchmarks.harness.clusters import NAMES, ClusterFailed, kvorum_cluster
 from benchmarks.harness.options import Build, IsCompiled, Results, Rounds, Seconds
+from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.requests.dynamodb_client import Request, Servers, connect, request, send
 from benchmarks.requests.macro import settle
 from scripts import compiled
@@ -214,11 +218,15 @@ def command(
 ) -> None:
     """Compare the CPU time of SearchVectors with NumPy's, and measure its effect on GetItem."""
     console, source = Console(), build or (compiled.folder() if is_compiled else compiled.SOURCE)
-    with (
-        TemporaryDirectory() as folder,
-        kvorum_cluster("lmdb", None, Path(folder), 3, "--dynamodb", source) as cluster,
-    ):
-        rows = measure(Servers(cluster), vectors, dimensions, rounds, seconds, console)
+    with TemporaryDirectory() as name:
+        folder = Path(name)
+        with kvorum_cluster("lmdb", None, folder, 3, "--dynamodb", source) as cluster:
+            rows = measure(Servers(cluster), vectors, dimensions, rounds, seconds, console)
+        with kvorum_cluster("lmdb", None, folder, source=source, restart=cluster) as restarted:
+            settle(restarted.pids)
+            stored = disk_bytes(folder / NAMES[0]) / (vectors + vectors // 10)
+    sizes_kb = [(stored / 1e3, dimensions * 4 / 1e3)]
+    rows.append(_row("Disk space of a vector on one node", "kB", sizes_kb, "the bare floats"))
     result_files.show(f"{vectors} vectors of {dimensions} dimensions, TopK={TOP_K}", rows, console)
     sizes = {"vectors": vectors, "dimensions": dimensions}
     result_files.append("vectors", [row | sizes for row in rows], results)
