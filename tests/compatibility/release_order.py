@@ -29,6 +29,7 @@ NAMES = (
     "0.4.0",
     "0.5.0",
     "0.6.0",
+    "0.7.0",
 )
 # The first release that stores a summary of the records with each flush.
 FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"

@@ -76,6 +76,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         use_lifetimes_and_mysql_escapes(shell, ask)
     if "kvorum convert-layout" in offered:
         use_bulk_deletes_and_layouts(shell, nodes, ask)
+    if "kvorum dynamodb check" in offered:
+        use_test_commands(shell)
     start_nodes(shell, cluster)
 
 
@@ -590,6 +592,21 @@ def use_bulk_deletes_and_layouts(shell: CommandLine, nodes: str, ask: Any) -> No
         ("simulate", "--layouts", "--help"),
     ):
         result = shell.run(*words)
+        assert result.code == 0, (words, result)
+
+
+def use_test_commands(shell: CommandLine) -> None:
+    """Run a command beside a DynamoDB node, and parse the options that need a real test suite."""
+    assert shell.run("dynamodb", "run", "--shared-node", "--json", "--", "true").code == 0
+    node = ("--load", "x", "--parameter", "Stage=test", "--listen-port", "8000", "--shared-node")
+    findings = ("--with", "all", "--accept", "carts short-pages", "--findings", "x", "--json")
+    for words in (
+        ("dynamodb", "run", *node),
+        ("dynamodb", "check", *node, *findings),
+        ("trigger", "ship", "--allow-no-result"),
+        ("simulate", "--snapshots"),
+    ):
+        result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)
 
 

@@ -273,6 +273,7 @@ def use_seats(api: Api) -> None:
         query={"wait": "0"},
         headers={"Last-Event-ID": ""},
     )
+    api.ask("GET /tables/{table}/changes", place=place, query={"wait": "0", "last_event_id": ""})
 
 
 def use_known_writes(api: Api) -> None:

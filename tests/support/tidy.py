@@ -32,6 +32,7 @@ RELEASE_NAMES = (
     "0.4.0",
     "0.5.0",
     "0.6.0",
+    "0.7.0",
 )
 # The releases whose nodes can run in one cluster with current nodes.
 SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.5.0") :]
