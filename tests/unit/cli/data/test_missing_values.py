@@ -55,7 +55,8 @@ def test_sort_keys_change_neither_standard_output_nor_json(
     assert terminal.run("get", key, *options) == 3
     if options:
         assert terminal.stderr == stderr
-        assert terminal.document() | {"replicas": 0} == json.loads(stdout) | {"replicas": 0}
+        any_nodes = {"coordinator": "", "replicas": []}  # Other nodes can serve the second read.
+        assert terminal.document() | any_nodes == json.loads(stdout) | any_nodes
     else:
         assert (terminal.stdout, terminal.stderr) == (stdout, f"{stderr}{SORT_KEYS_NOTE}\n")
 
