@@ -154,7 +154,7 @@ class _ThreeNodes:
                 node.on_data_open(link.peer)
             for other in self.nodes:
                 if other is not node:
-                    node.on_control(other.me, other.generations.states())
+                    node.on_control(other.me, other.reap_generations.states())
             # Mark every replica as caught up.
             for number in range(ring.partitions):
                 for other in self.nodes:
