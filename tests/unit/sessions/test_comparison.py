@@ -40,7 +40,8 @@ def released(tmp_path_factory):
     folder = tmp_path_factory.mktemp("source")
     extract(ROOT / "tests/compatibility/releases/0.6.0/source.tar.xz", folder)
     backends = tmp_path_factory.mktemp("backends")
-    (folder / "kvorum/sessions").rename(backends / "sessions")
+    for name in ("sessions", "overrides.py"):  # The backends import the latter from its old path.
+        (folder / "kvorum" / name).rename(backends / name)
     return {"BACKENDS": str(backends)}
 
 
