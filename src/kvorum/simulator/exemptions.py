@@ -195,8 +195,8 @@ class Exemption(Enum):
         "reference/python.md#errors-and-retries",
         "A slow write also delays the client's later writes of that record",
     )
-    # A slow request whose node had just started, and was waiting for its peers to confirm its data.
-    # Also a request whose timeout is shorter than the start of new regions.
+    # A slow request whose node had just started, and was waiting for its peers to confirm its data
+    # or its votes. Also a request whose timeout is shorter than the start of new regions.
     STARTING_NODE = Limit(
         "reference/python.md#errors-and-retries",
         "A request waits within its timeout if only a node that has just started could serve it",

@@ -6,11 +6,16 @@ into the real code. Mistakes that random plans rarely expose have scenarios in
 """
 
 import re
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
 
+from kvorum.base.durations import WITNESS_WAIT
+from kvorum.protocol.health import rollbacks
 from kvorum.simulator.checks import invariants
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
@@ -34,6 +39,7 @@ from tests.simulation.mistakes.core import (
 from tests.simulation.regions import test_expiry, test_histories, test_lag
 from tests.simulation.replication.test_histories import SCENARIOS
 from tests.support.mistake_plans import assert_checker_catches
+from tests.support.plans import draw_frozen_leader
 
 # Importing these modules registers their mistakes.
 assert all((access, atomic, consistent, due_index, network, outcomes, retries))
@@ -87,6 +93,22 @@ def test_checker_catches_a_partition_move_that_ignores_progress_reports(monkeypa
         if any(text.startswith("lost: ") for text in run_plan(plan, until="lost").failures):
             return
     pytest.fail("no write was lost")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("waits", [1, 2])
+def test_restarted_node_may_delay_a_majority_only_by_its_wait_for_witnesses(
+    waits: int, monkeypatch: Patch
+) -> None:
+    monkeypatch.setattr(rollbacks, "WITNESS_WAIT", SimpleNamespace(us=waits * WITNESS_WAIT.us))
+    cut = PlannedFault(SECOND, "isolate", 2, duration=10 * SECOND)
+    restart = PlannedFault(2 * SECOND, "kill", 3, duration=SECOND // 10)
+    outcome = run_plan(replace(draw_frozen_leader(1), members=3, faults=(cut, restart)))
+    if waits == 1:
+        assert not outcome.failures
+        assert outcome.exemptions[Exemption.STARTING_NODE.label] > 0
+    else:
+        assert any(failure.startswith("not prompt: ") for failure in outcome.failures)
 
 
 def test_every_checker_catches_at_least_one_injected_bug() -> None:

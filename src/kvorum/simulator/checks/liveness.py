@@ -27,6 +27,7 @@ to be confirmed. Until then it entitles no client, and a put that it has receive
 Operations on atomic tables may take longer, because they may need an election. Their puts can be
 resent, and so have no excuse. A DynamoDB call may need an election in several partitions. Each of
 its attempts must end in time, and without a server error, while only one other node is unreachable.
+A node that starts meanwhile may delay it for ``WITNESS_WAIT``, because it does not vote until then.
 
 Only plans with ``prompt`` set are checked, because their disks, network and processes are fast.
 The limit applies to the default durations, and grows with scaled ones.
@@ -34,7 +35,7 @@ The limit applies to the default durations, and grows with scaled ones.
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.base.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT
+from kvorum.base.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT, WITNESS_WAIT
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
 from kvorum.errors import QuorumNotMet
@@ -91,6 +92,7 @@ class LivenessChecker:
         # to confirm that its replicas are not stale. The member is allowed to delay requests during
         # that wait.
         self._waited_at: dict[int, int] = {}
+        self._abstained_at = -NEVER  # When a starting node was last allowed to withhold its votes.
         # For each member: the error of its clock, and when the clock last jumped far ahead.
         self._clock_errors: dict[int, int] = {}
         self._jumped_at: dict[int, int] = {}
@@ -138,6 +140,9 @@ class LivenessChecker:
             reached = sum(self._reachable_since[member, other] <= now for other in members)
             if machine.process is not None and not machine.paused and reached < 3:
                 self._stranded_at = now
+            is_starting = machine.started_at > 0 and now - machine.started_at <= WITNESS_WAIT.us
+            if is_starting and machine.process is not None and reached < len(members):
+                self._abstained_at = now
             if machine.paused:
                 self._paused.add(member)
             elif member in self._paused:
@@ -189,8 +194,9 @@ class LivenessChecker:
         machines = self._world.machines
 
         def is_lost(a: int, b: int) -> bool:
-            # A restart can fall between two samples.
-            return max(self._reachable_since.get((a, b), NEVER), machines[b].started_at) > time
+            # A crash or a whole restart can fall between two samples.
+            since = max(self._reachable_since.get((a, b), NEVER), machines[b].started_at)
+            return since > time or machines[b].process is None
 
         lost = [(a, b) for a in machines for b in machines if is_lost(a, b)]
         return not is_lost(host, member) and any(
@@ -199,9 +205,13 @@ class LivenessChecker:
 
     def on_dynamodb_attempt(self, host: int, member: int, began: int, name: str, ok: bool) -> None:
         """Check one attempt at a DynamoDB call. ``ok`` is False after a server error or timeout."""
-        took = self._world.schedule.now - began
-        is_late = took > self._world.plan.stretched(DYNAMODB_LIMIT_US)
+        now, limit_us = self._world.schedule.now, self._world.plan.stretched(DYNAMODB_LIMIT_US)
+        took = now - began
+        is_late = took > limit_us
         if (is_late or not ok) and self._is_served_since(host, member, began - FAILURE_NOTICED_US):
+            if ok and now - self._abstained_at <= limit_us:
+                self._world.exemptions.use(Exemption.STARTING_NODE)
+                return
             # Reads fail only until the node has compared its clock with those of its peers.
             refusal_us = LIMIT_US if name in DYNAMODB_READS else FREEZE_BACKLOG.us + SECOND
             refuses_until = self._jumped_at.get(member, -NEVER) + refusal_us
