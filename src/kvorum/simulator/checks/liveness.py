@@ -133,10 +133,7 @@ class LivenessChecker:
                 elif since == NEVER:
                     self._reachable_since[host, member] = now + now - half_cut
         for member, machine in members.items():
-            jump_us = machine.clock_error - self._clock_errors.get(member, 0)
-            if jump_us > world.plan.config.retry_window_ms * 1000:
-                self._jumped_at[member] = now
-            self._clock_errors[member] = machine.clock_error
+            self._sample_clock(member)
             reached = sum(self._reachable_since[member, other] <= now for other in members)
             if machine.process is not None and not machine.paused and reached < 3:
                 self._stranded_at = now
@@ -158,6 +155,13 @@ class LivenessChecker:
             ):
                 self._waited_at[member] = now
         world.schedule.after(SAMPLE_INTERVAL_US, self._sample)
+
+    def _sample_clock(self, member: int) -> None:
+        world = self._world
+        error_us = world.machines[member].clock_error
+        if error_us - self._clock_errors.get(member, 0) > world.plan.config.retry_window_ms * 1000:
+            self._jumped_at[member] = world.schedule.now
+        self._clock_errors[member] = error_us
 
     def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
         """Return the time since which the client has been able to reach a quorum through a node."""
@@ -212,6 +216,7 @@ class LivenessChecker:
             if ok and now - self._abstained_at <= limit_us:
                 self._world.exemptions.use(Exemption.STARTING_NODE)
                 return
+            self._sample_clock(member)  # It may have jumped since the last sample.
             # Reads fail only until the node has compared its clock with those of its peers.
             refusal_us = LIMIT_US if name in DYNAMODB_READS else FREEZE_BACKLOG.us + SECOND
             refuses_until = self._jumped_at.get(member, -NEVER) + refusal_us

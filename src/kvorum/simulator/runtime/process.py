@@ -42,7 +42,7 @@ from kvorum.simulator.runtime.disk import SyncSnapshot
 from kvorum.simulator.runtime.engine import SimulatedEngine, places_of
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineDamaged, EngineFull
-from kvorum.storage.flush import MemtableFlush
+from kvorum.storage.flush import MemtableFlush, sync_now
 from kvorum.storage.layout import ConversionStep
 from kvorum.storage.store import Store
 from kvorum.storage.wal import WalSyncTicket
@@ -464,6 +464,16 @@ class Process:
         if (step := buffer.conversion_step) is not None and not step.is_started:
             step.is_started = True
             self._after(self.machine.conversion_pace.delay_us, self._convert, step)
+
+    def sync_setup(self) -> None:
+        """Make durable what a workload has stored directly in the node, before any fault."""
+        self.store.end_turn()
+        sync_now(self.store.buffer)
+        if self._syncing is not None:  # That sync began earlier, and has prevented another one.
+            disk = self.machine.disk
+            for name in disk.names():
+                disk.open(name).sync()
+            disk.sync_folder()
 
     @property
     def syncs_slowly(self) -> bool:

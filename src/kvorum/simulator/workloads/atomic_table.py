@@ -34,7 +34,6 @@ from kvorum.simulator.checks.linearizable import (
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, PlannedWork, TablePlan
 from kvorum.simulator.workloads.change_feed import FeedConsumer
-from kvorum.storage.flush import sync_now
 from kvorum.wire.client_frames import CHANGE
 
 if TYPE_CHECKING:
@@ -132,8 +131,7 @@ class AtomicWorkload:
         )
         for process in self._world.running:
             process.node.tables.learn([settings])
-            process.store.end_turn()
-            sync_now(process.store.buffer)
+            process.sync_setup()
 
     # Client operations.
 

@@ -26,7 +26,6 @@ from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.workloads.follow import SILENT
 from kvorum.simulator.workloads.key_value import SimulatedClient
-from kvorum.storage.flush import sync_now
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
@@ -163,8 +162,7 @@ class FeedsWorkload:
             delay = random.randrange(duration)
             after(delay, self._add_reader, table, False, duration - delay)
         for process in world.running:
-            process.store.end_turn()
-            sync_now(process.store.buffer)
+            process.sync_setup()
         for _ in range(random.randint(1, 2)):
             after(random.randrange(duration), self._recreate)
         if random.randrange(2):
