@@ -188,7 +188,10 @@ def flushed_up_to(engine: Engine) -> tuple[int, int]:
 
 
 def sync_now(buffer: WriteBuffer) -> bool:
-    """Sync the WAL in this thread. Return False if that failed (see `WriteBuffer.refusal`)."""
+    """Sync the WAL in this thread. Return False if that failed (see `WriteBuffer.refusal`).
+
+    While another sync is in progress, this does nothing, and the newest writes stay unsynced.
+    """
     ticket = buffer.begin_sync()
     if ticket is None:
         return buffer.log is None or not buffer.log.failed

@@ -332,8 +332,8 @@ def assert_told_to_retry(reply: HttpResponse, cause: str) -> None:
 
 def test_new_event_source_is_told_to_retry_while_the_other_replicas_are_down() -> None:
     http = HttpNode(OneNode(count=3, n=3, durable=False))
-    registry = http.one.node.registry
-    registry.merge(TableSettings("seats", b"seats...", 2, 2, Resolution.ATOMIC, sloppy=False))
+    seats = TableSettings("seats", b"seats...", 2, 2, Resolution.ATOMIC, sloppy=False)
+    http.one.node.registry.merge(seats)
     browser = http.client().send(request("GET", CHANGES, **EVENT_SOURCE))
     program = http.client().send(request("GET", CHANGES, **EVENT_READER))
     http.one.advance(30 * SECOND_US)
