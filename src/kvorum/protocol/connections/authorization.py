@@ -96,7 +96,6 @@ from kvorum.wire.messages.backup import RESTORE
 from kvorum.wire.messages.base import ClientRequest
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.consumers import ConsumerList
-from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
 from kvorum.wire.messages.record_pages import RecordPageAnswer
@@ -550,9 +549,8 @@ class Access(CallerPolicy):
 
     def request_refusal(self, caller: Caller, message: Any) -> Refused | None:
         """Return an error if the caller must not send a control request, and otherwise None."""
-        needs = self.required_rights(message)
-        if not needs and isinstance(message, TableList | DynamoQuery):
-            needs = [NO_RIGHT]  # These need no particular right, but still a valid key.
+        # A request that needs no particular right still needs a valid key.
+        needs = self.required_rights(message) or [NO_RIGHT]
         resolution = message.resolution if isinstance(message, TableCreate) else ""
         for need in needs:
             if refusal := self.refusal(caller, need, resolution):

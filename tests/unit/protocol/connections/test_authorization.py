@@ -188,6 +188,14 @@ def test_change_of_rights_applies_to_the_next_request() -> None:
     assert permission_errors(harness, access, Caller("writer", 2), get) == []
 
 
+@pytest.mark.parametrize("frame", [frame for frame, _ in FRAMES], ids=range(len(FRAMES)))
+def test_revoked_key_is_refused_every_request_on_its_open_connection(frame: bytes) -> None:
+    harness, access = secure_node()
+    harness.node.tables.learn([], [AclRegister("admin", "", 1, 2, 2)])
+    [text] = permission_errors(harness, access, Caller("admin", 1), frame)
+    assert_mentions(text, "revoked")
+
+
 def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
     harness, access = secure_node()
     [text] = permission_errors(
