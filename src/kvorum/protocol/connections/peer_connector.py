@@ -104,8 +104,8 @@ class Connector:
         self._missing_since = -1
         # Messages that wait for the handshake of an on-demand connection.
         self._queued: list[bytes] = []
-        # Whether TCP was seen retransmitting on this connection, and nothing has been received
-        # since.
+        # Whether TCP was seen retransmitting to the member, and this connection has received
+        # nothing since.
         self.was_held_up = False
         self.used_at = peers.env.now
         self._backoff_timer = Timer(peers.timers, self._dial)
@@ -210,7 +210,8 @@ class Connector:
 
         This can be true even after the member has acknowledged all of this node's TCP segments. The
         member's responses may be stuck in retransmission too, which only the member's kernel can
-        see.
+        see. If that member was paused when the network partition began, this connection has nothing
+        to retransmit, so the control connection, which also carries gossip, is checked too.
         """
         if self.connection is None:
             return False
@@ -219,7 +220,9 @@ class Connector:
         else:
             link = self._link
             is_overdue = link is not None and link.is_stalled(self.peers.env.now)
-        if is_overdue and self.connection.is_retransmitting:
+        if is_overdue and (
+            self.connection.is_retransmitting or self.peers.is_control_held_up(self.member.id)
+        ):
             self.was_held_up = True
         return is_overdue and self.was_held_up
 
@@ -458,6 +461,12 @@ class PeerConnections(PeerNetwork):
         """Immediately open the missing connections to a member that is known to be up."""
         for connector in self._connectors_of(target):
             connector.call()
+
+    def is_control_held_up(self, target: int) -> bool:
+        """Return whether the control connection to a member is in TCP retransmission."""
+        control = self._connectors.get((target, ROLE_CONTROL))
+        connection = None if control is None else control.connection
+        return connection is not None and connection.is_retransmitting
 
     def drop_held_up(self, target: int) -> None:
         """Close the connections to a member that are in TCP retransmission."""

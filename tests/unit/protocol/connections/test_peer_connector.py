@@ -148,6 +148,26 @@ def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
         assert (first.closed, second.closed) == (not answered, answered)
 
 
+def test_retransmitting_control_connection_reveals_that_responses_are_stalled() -> None:
+    """A paused member's kernel acknowledged the requests before the network partition began."""
+    node = DialingNode()
+    first, control = node.last, node.peers._connectors[2, ROLE_CONTROL]
+    node.connector.on_welcomed(first)
+    control.on_welcomed(control.attempt)
+    link = node.harness.env.links[2]
+    link.open(node.harness.env.now)
+    link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
+    link.take_frames(node.harness.env.now)
+    link.state, control.connection.held_up = OVERDUE, True
+    node.connector.call()
+    assert node.count == 1, "a lost control message alone does not replace the connection"
+    node.peers.wait(STALLED_AFTER.us)
+    node.connector.call()
+    node.connector.on_welcomed(node.last)
+    assert first.closed
+    assert node.connector.connection is node.last
+
+
 def test_old_connection_is_closed_even_if_it_recovers_during_replacement() -> None:
     """The kernel's state changes between two checks, but only one connection may stay open."""
     node = DialingNode()
