@@ -1,11 +1,13 @@
 """``kvorum delete --stdin`` deletes exactly the keys whose lines it gets from ``kvorum keys``."""
 
+from codecs import escape_decode
 from itertools import count
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from kvorum.base.terminal_text import escaped_bytes, unescaped_bytes
 from kvorum.testing import Cluster
 from tests.support.command_line import connect_commands_to, kvorum
 
@@ -17,6 +19,12 @@ KEYS = st.one_of(
     st.text(min_size=1, max_size=8).map(str.encode),
     st.lists(st.sampled_from(PARTS), min_size=1, max_size=3).map("".join).map(str.encode),
 )
+
+# Several are spelled with a special space, a joiner or a direction mark.
+PREFIXES = [
+    "customer:", "l'été \"7\"\xa0:", "клиент:", "πελάτης:", "顧客:", "山田\u3000太郎:", "고객:",
+    "مشتری\u200cها:", "לקוח\u200f:", "ग्राहक:", "ลูก\u200bค้า:", "👩\u200d💻:", "\U0001fae9:",
+]  # fmt: skip
 
 
 @pytest.fixture(scope="module")
@@ -56,3 +64,62 @@ def test_listed_keys_and_no_others_are_deleted(client, listed, later, as_json):
         (BAD_USAGE, listed | later) if is_ambiguous else (0, later - listed)
     )
     client.drop_table(name)
+
+
+def delete_lines(table, lines):
+    """Pass lines to the command. Return its exit code, and the keys that are left."""
+    stdin = "\n".join(lines).encode()
+    result = kvorum("delete", "--table", table.name, "--stdin", "--yes", stdin=stdin)
+    return result.code, {key if isinstance(key, bytes) else key.encode() for key in table.keys()}  # noqa: SIM118
+
+
+@pytest.mark.long
+@given(
+    prefix=st.sampled_from(PREFIXES),
+    ends=st.sets(KEYS, min_size=1, max_size=4),
+    others=st.lists(st.tuples(st.sampled_from(["", *PREFIXES]), KEYS), max_size=4),
+)
+@example(prefix="顧客:", ends={"山田\u3000太郎".encode(), b"\xff", b"\r\n"}, others=[])
+@example(prefix="App\\顧客\\new:", ends={"山田\u3000太郎".encode()}, others=[])
+def test_filter_by_a_prefix_deletes_exactly_the_other_keys(client, prefix, ends, others):
+    table = client.table(client.create_table(f"listed{next(NUMBERS)}", resolution="lww").name)
+    keys = {b"tmp", *(prefix.encode() + end for end in ends)}
+    keys |= {start.encode() + end for start, end in others}
+    table.set_many(dict.fromkeys(keys, b""))
+    listed = kvorum("keys", "--table", table.name).out.splitlines()
+    lines = [line for line in listed if not line.startswith(prefix)]
+    is_ambiguous = any(unescaped_bytes(key) in keys for key in keys & set(map(str.encode, lines)))
+    kept = {key for key in keys if key.startswith(prefix.encode())}
+    assert delete_lines(table, lines) == ((BAD_USAGE, keys) if is_ambiguous else (0, kept))
+    client.drop_table(table.name)
+
+
+def line_of_release_0_7(key):
+    """Return what ``kvorum keys`` prints in 0.7.0 and all earlier releases."""
+    try:
+        is_text = all(char.isprintable() or char == "\t" for char in key.decode())
+    except UnicodeDecodeError:
+        is_text = False
+    return key.decode() if is_text else repr(key)[2:-1]
+
+
+@given(key=KEYS)
+def test_line_of_any_release_is_read_as_its_key(key):
+    for line in (escaped_bytes(key).encode(), line_of_release_0_7(key).encode()):
+        assert line == key or unescaped_bytes(line) == key == escape_decode(line)[0]
+
+
+@pytest.mark.parametrize("line", [r"\x41", r"\xc3\xa9", r"a\\b", r"a\tb", r"é\xc2\xa0", r"\x0a"])
+def test_escapes_that_no_release_prints_stand_for_no_other_key(line):
+    assert unescaped_bytes(line.encode()) is None
+
+
+def test_list_of_an_earlier_release_deletes_its_keys_unless_a_line_is_ambiguous(client):
+    table = client.table(client.create_table("earlier", resolution="lww").name)
+    listed = {"顧客:山田\u3000太郎".encode(), "é'\"\n".encode(), "é".encode() + b"\xff"}
+    table.set_many(dict.fromkeys([*listed, b"kept"], b""))
+    lines = sorted(map(line_of_release_0_7, listed))
+    table.set(lines[0], b"")
+    assert delete_lines(table, lines) == (BAD_USAGE, {*listed, b"kept", lines[0].encode()})
+    table.delete(lines[0])
+    assert delete_lines(table, lines) == (0, {b"kept"})

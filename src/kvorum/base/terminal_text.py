@@ -18,7 +18,15 @@ _LINE_ESCAPES: Final = {code: repr(chr(code))[1:-1] for code in range(0x20)} | {
 _TEXT_ESCAPES: Final = {
     code: escape for code, escape in _LINE_ESCAPES.items() if chr(code) not in "\n\t"
 }
-_BYTE_ESCAPE: Final = rb"\\(x[0-9a-f]{2}|[nrt'\\])"
+# Decoding with ``surrogateescape`` turns each byte that is not valid UTF-8 into one of these.
+_INVALID_BYTES: Final = range(0xDC80, 0xDD00)
+_BYTE_ORDER_MARK: Final = 0xFEFF  # Programs that read a list would drop it from the first key.
+_BYTE_ESCAPES: Final = {
+    code: repr(chr(code).encode(errors="surrogateescape"))[2:-1]
+    for code in (*_LINE_ESCAPES, *_INVALID_BYTES, _BYTE_ORDER_MARK)
+    if chr(code) != "\t"
+}
+_ESCAPE_PATTERN: Final = rb"\\(x[0-9a-f]{2}|[nrt'\\])"
 _NAMED_BYTES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"'": b"'", b"\\": b"\\"}
 
 
@@ -37,34 +45,51 @@ def escaped_traceback(text: str) -> str:
     return "\n".join(f"  {line}" if line else "" for line in escaped(text).split("\n"))
 
 
-def is_printable(data: bytes) -> bool:
-    """Return whether bytes are UTF-8 text of visible characters, spaces, line feeds and tabs."""
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        return False
-    return all(char.isprintable() or char in "\n\t" for char in text)
-
-
 def escaped_bytes(data: bytes) -> str:
-    """Return printable text of one line unchanged, and other bytes as in a Python bytes literal.
+    """Return bytes as one line, with escapes for control characters and for invalid UTF-8.
 
-    Scripts read this form from ``kvorum keys`` and ``kvorum range``, so it must not change.
+    All other text is unchanged, including special spaces and joiners, so that a filter for a word
+    matches it in any alphabet. Scripts read this form from ``kvorum keys`` and ``kvorum range``,
+    and may decode it like a Python bytes literal. A line with escapes therefore also has them for
+    its backslashes and tabs.
     """
-    return data.decode() if is_printable(data) and b"\n" not in data else repr(data)[2:-1]
+    text = data.decode(errors="surrogateescape")
+    if text.isprintable() or not any(ord(char) in _BYTE_ESCAPES for char in text):
+        return text
+    return text.replace("\\", "\\\\").replace("\t", "\\t").translate(_BYTE_ESCAPES)
+
+
+def escaped_value(data: bytes) -> str:
+    """Escape a whole value for a terminal. Text keeps its lines, and binary data gets one line."""
+    try:
+        return escaped_bytes(data) if b"\0" in data else escaped(data.decode())
+    except UnicodeDecodeError:
+        return escaped_bytes(data)
 
 
 def unescaped_bytes(line: bytes) -> bytes | None:
-    """Return the unprintable bytes that ``escaped_bytes`` turns into this line, if there are any.
+    """Return the bytes that this or an earlier release escapes as this line, if there are any.
 
-    The line can also stand for itself, because the backslashes of printable text are not escaped.
+    The line can also stand for itself, because the backslashes of ordinary text are not escaped.
     """
     data = re.sub(
-        _BYTE_ESCAPE,
+        _ESCAPE_PATTERN,
         lambda match: _NAMED_BYTES.get(match[1]) or bytes([int(match[1][1:], 16)]),
         line,
     )
-    return data if data != line and escaped_bytes(data).encode() == line else None
+    if data == line:
+        return None
+    is_listed_form = line in (escaped_bytes(data).encode(), _earlier_form(data).encode())
+    return data if is_listed_form else None
+
+
+def _earlier_form(data: bytes) -> str:
+    """Return the line that releases up to 0.7.0 print for a key. Users may have saved such lists.
+
+    If Python calls any character unprintable, they escape all bytes that are not ASCII.
+    """
+    text = data.decode(errors="surrogateescape")
+    return text if text.replace("\t", "").isprintable() else repr(data)[2:-1]
 
 
 def distinct_label(data: bytes) -> str:

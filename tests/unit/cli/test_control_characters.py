@@ -138,7 +138,9 @@ def test_control_characters_do_not_reach_the_terminal(placeholders, line, form):
     assert "MARK" in shown
     controls = {char for char in shown if unicodedata.category(char) in ("Cc", "Cf")}
     assert controls <= {"\n", "\t"}, shown
-    if "csv" not in line:  # A CSV cell can have several lines.
+    if (line, form) == ("get TEXT -t lww", "text"):  # A whole value keeps its lines.
+        assert shown == r"MARK\x1b[2J\x07\u009b\u007f\u202e\r" + "\nforged\n"
+    elif "csv" not in line:  # A CSV cell can have several lines.
         assert "\nforged" not in shown
 
 

@@ -41,8 +41,9 @@ def keys(
 ) -> None:
     """List the keys of a table, one per line.
 
-    The keys are not sorted. Each key is listed once, even if it has several sort keys. Unprintable
-    bytes are escaped; use --json to get the exact keys. `kvorum delete --stdin` reads both forms.
+    The keys are not sorted. Each key is listed once, even if it has several sort keys. Control
+    characters and bytes that are not UTF-8 are escaped; use --json to get the exact keys. `kvorum
+    delete --stdin` reads both forms.
     """
     with connect_to(nodes) as client, printed_warnings(), long_output() as write:
         if (items := dynamodb_table(client, table)) is not None:
@@ -81,8 +82,8 @@ def read_range(
     """Print the records of a key in the order of their sort keys.
 
     Each line has the sort key, a tab and the value. Sets and maps are printed as JSON, and each
-    sibling gets its own line. Unprintable bytes are escaped; with --json, the records have the same
-    format as in kvorum export.
+    sibling gets its own line. Control characters and bytes that are not UTF-8 are escaped; with
+    --json, the records have the same format as in kvorum export.
     """
     with connect_to(nodes) as client, printed_warnings(), long_output() as write:
         first = None if start is None else typed_bytes(start)

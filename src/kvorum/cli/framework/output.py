@@ -23,7 +23,7 @@ from msgspec import to_builtins
 
 from kvorum.api.admin.json_views import member_name
 from kvorum.base.operating_system import TERMINAL_DEVICE
-from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, is_printable
+from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, escaped_value
 from kvorum.base.text_encoding import cut_text
 from kvorum.cli.framework.stdio import (
     columns_of,
@@ -140,9 +140,9 @@ class Output:
             self._write(data)
 
     def value(self, data: bytes) -> None:
-        """Print a value on its own line. On a terminal, unprintable bytes are escaped."""
-        if not is_printable(data) and is_terminal(sys.stdout):
-            self.line(Styled(escaped_bytes(data), YELLOW))
+        """Print a value on its own line. It is exact, unless it goes to a real terminal."""
+        if sys.stdout.isatty() and (text := escaped_value(data)).encode() != data:
+            self.line(Styled(text, YELLOW))
         else:
             self.raw(data + b"\n")
 
@@ -255,10 +255,13 @@ def _display_width(text: str) -> int:
     """Return the width of the text on a terminal, in character cells."""
     if text.isascii():
         return len(text)
-    from unicodedata import combining, east_asian_width  # Imported here because most text is ASCII.
+    # Imported here because most text is ASCII.
+    from unicodedata import category, combining, east_asian_width
 
     return sum(
-        2 if east_asian_width(character) in "WF" else not combining(character) for character in text
+        2 if east_asian_width(character) in "WF" else not combining(character)
+        for character in text
+        if category(character) != "Cf"  # Joiners and other format characters are invisible.
     )
 
 
@@ -282,7 +285,7 @@ def quoted(typed: str) -> str:
     try:
         return repr(data.decode())
     except UnicodeDecodeError:
-        return repr(data)[1:]
+        return f"'{escaped_bytes(data)}'"
 
 
 def records_text(count: int) -> str:

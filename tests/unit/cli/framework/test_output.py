@@ -28,6 +28,7 @@ def test_piped_table_is_tab_separated(capsys: pytest.CaptureFixture[str]) -> Non
         (40, ["", ">size"], ["a", "1"], ["   size", "a     1"]),
         (40, ["", ""], ["a", "1"], ["a  1"]),
         (40, ["a", "b"], ["本", "x"], ["a   b", "本  x"]),
+        (40, ["ab", "c"], ["a\u200cb", "x"], ["ab  c", "a\u200cb  x"]),
         (
             23,
             ["node", "state", ">partitions"],
@@ -99,15 +100,38 @@ def test_json_mode_prints_only_json_and_text_mode_only_text(
     assert speak() == ('{"name": "Zürich"}\n', "")
 
 
-def test_binary_value_is_raw_in_pipe_and_escaped_on_terminal(
-    monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
+SPELLED = "山田\u3000太郎 12\xa0€ می\u200cروم 👩\u200d💻 \u200fשלום"
+VALUES = [
+    (b"\x00\xff", r"\x00\xff"),
+    (b"\x00\x00\x00\n", r"\x00\x00\x00\n"),
+    ("顧客\n".encode() + b"\xff", r"顧客\n\xff"),
+    ("Привет\r\n\tC:\\мир\x1b[2J".encode(), "Привет\\r\n\tC:\\мир\\x1b[2J"),
+    (SPELLED.encode(), SPELLED),
+]
+
+
+@pytest.mark.parametrize("variable", ["FORCE_COLOR", "TTY_COMPATIBLE"])
+def test_value_is_exact_in_a_pipe_even_if_colors_are_forced(
+    variable: str, monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    out.value(b"\x00\xff")
-    assert capfdbinary.readouterr().out == b"\x00\xff\n"
-    monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setenv(variable, "1")
+    for value, _ in VALUES:
+        out.value(value)
+        assert capfdbinary.readouterr().out == value + b"\n"
+
+
+@pytest.mark.parametrize(("value", "expected"), VALUES)
+def test_value_on_a_terminal_has_escapes_only_for_controls_and_binary_data(
+    value: bytes, expected: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
-    out.value(b"\x00\xff")
-    assert capfdbinary.readouterr().out == b"\\x00\\xff\n"
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    out.value(value)
+    assert capsys.readouterr().out == expected + "\n"
+
+
+def test_quoted_argument_keeps_the_letters_beside_an_invalid_byte() -> None:
+    assert output.quoted("顧客\udcff") == r"'顧客\xff'"
 
 
 def test_displayed_bytes_are_truncated_and_escaped() -> None:
