@@ -12,6 +12,7 @@ from tests.costs import (
     dynamodb_operations,
     maintenance_operations,
     native_operations,
+    stream_operations,
 )
 from tests.costs.cluster import LONG_AFTERMATH_US, MeteredCluster
 from tests.costs.meter import Cost
@@ -24,6 +25,7 @@ SECTIONS: Final = (
     native_operations.tables,
     dynamodb_operations.section,
     maintenance_operations.jobs,
+    stream_operations.section,
     maintenance_operations.idling,
 )
 OPERATIONS: Final = {one.name: one for section in SECTIONS for one in section.operations}

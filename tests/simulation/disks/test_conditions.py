@@ -98,6 +98,9 @@ class Lab:
             and groups.open_to_follow(partition) is not None,
         }.items():
             assert not (is_allowed and node.conditions.find(action, partition))
+        if groups.may_report_to(node.me) and groups.voting_logs(partition, 1) != [None]:
+            # A hung disk delays a vote, but has lost no entry.
+            assert not node.conditions.find(actions.MAJORITY, partition, Condition.HUNG_DISK)
 
     # Steps of the scenarios.
 

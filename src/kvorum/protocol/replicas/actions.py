@@ -19,7 +19,7 @@ MAJORITY: Final = 1 << 9  # Count toward a majority. Other votes count only if t
 CAMPAIGN: Final = 1 << 10
 LEAD: Final = 1 << 11  # An owner that cannot lead passes requests on, instead of holding them.
 APPEND: Final = 1 << 12  # A leader that cannot append steps down at the next write.
-REPORT: Final = 1 << 13  # Count toward the majority of a read that has no leader.
+REPORT: Final = 1 << 13  # Count toward the majority of a read of records that has no leader.
 RAFT: Final = VOTE | FIRST_VOTE | MAJORITY | CAMPAIGN | LEAD | REPORT
 ALL_REQUESTS: Final = READ | READ_QUORUM | WRITE | RAFT
 # A status reports the conditions that forbid any of these actions.

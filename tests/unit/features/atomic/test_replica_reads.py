@@ -1,6 +1,7 @@
 """Replica reads and log surveys never miss an acknowledged write, and ask each node only once."""
 
 import pytest
+from msgspec.structs import replace
 from xxhash import xxh3_64_digest
 
 from kvorum.base.thresholds import REPLICA_READ_BYTES, TRACKED_TABLES_MAX
@@ -9,7 +10,7 @@ from kvorum.features.atomic.log_survey import MUST_READ
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
 from kvorum.features.atomic.raft.entry import log_key
 from kvorum.wire.client_frames import TOMBSTONE
-from kvorum.wire.messages.replica_reads import ReplicaReadQuery
+from kvorum.wire.messages.replica_reads import LogSurveyQuery, ReplicaReadQuery
 from kvorum.wire.scan_result import decode_scan_result
 from tests.support.fakes.announcements import learn_peer
 from tests.support.fakes.atomic_table import AtomicTable
@@ -36,12 +37,15 @@ class Seats(AtomicTable):
     def end_of_log(self, partition):
         return self.feature(1).groups.loaded(partition).last_index + 1
 
-    def skippable(self, member, partition, position, table_id=None):
+    def survey(self, member, partition, position, table_id=None, is_repeat=False):
         results = []
         surveys = self.feature(member).log_surveys
-        surveys.survey(table_id or self.id, partition, [position], results.append)
+        surveys.survey(table_id or self.id, partition, [position], results.append, is_repeat)
         self.cluster.settle()
-        return results[0].skippable[0]
+        return results[0]
+
+    def skippable(self, member, partition, position, table_id=None):
+        return self.survey(member, partition, position, table_id).skippable[0]
 
 
 def with_applied_value():
@@ -193,3 +197,61 @@ def test_survey_skips_only_the_entries_of_other_tables(monkeypatch):
     monkeypatch.setattr(TRACKED_TABLES_MAX, "value", 0)
     seats.put()
     assert seats.skippable(1, partition, end) == MUST_READ
+
+
+def test_owners_that_are_catching_up_report_their_logs_but_serve_no_records():
+    seats, partition = with_applied_value()
+    for member in (1, 2):
+        partitions = seats.cluster[member].node.partitions
+        partitions.await_members(partitions.get(partition), (3,))
+    seats.cluster.stop(3)
+    assert seats.read(1) == NEEDS_LEADER
+    assert seats.skippable(1, partition, seats.end_of_log(partition)) == 0
+    assert seats.skippable(1, partition, seats.end_of_log(partition) - 1) == MUST_READ
+
+
+def test_restarted_owner_reports_no_log_while_its_disk_is_unconfirmed():
+    seats, partition = with_applied_value()
+    node = seats.cluster[1].node
+    node.confirmation.witnesses.add(3)
+    node.conditions.changed()
+    assert seats.skippable(1, partition, seats.end_of_log(partition)) == MUST_READ
+
+
+def test_position_passes_only_the_entries_that_a_majority_has_applied():
+    seats, partition = with_applied_value()
+    quiet, position = (
+        seats.cluster.create("quiet", resolution="atomic"),
+        seats.end_of_log(partition),
+    )
+    seats.put()
+    leader = seats.feature(1).groups.loaded(partition).leader_id
+    assert seats.skippable(leader, partition, position, quiet) == 0
+    seats.cluster.live(1)
+    assert seats.skippable(leader, partition, position, quiet) == 1
+
+
+@pytest.mark.parametrize(("members", "repeated"), [([2], 0), ([2, 3], MUST_READ), ([1], MUST_READ)])
+def test_owner_in_another_epoch_leaves_the_log_undecided(members, repeated):
+    seats, partition = with_applied_value()
+    position = seats.end_of_log(partition)
+    learn_peer(seats.cluster[1].node, 3, without=LogSurveyQuery)
+    for member in members:
+        ring = seats.cluster[member].node.ring
+        ring.topology = replace(ring.topology, epoch=ring.epoch + 1)
+    survey = seats.survey(1, partition, position)
+    assert (survey.skippable, survey.undecided) == ([MUST_READ], 1)
+    learn_peer(seats.cluster[1].node, 3)
+    assert seats.survey(1, partition, position, is_repeat=True).skippable == [repeated]
+
+
+def test_survey_is_not_worth_repeating_for_a_change_an_outage_or_an_unknown_table():
+    seats, partition = with_applied_value()
+    position = seats.end_of_log(partition)
+    surveys = [
+        seats.survey(1, partition, position - 1),
+        seats.survey(1, partition, position, b"12345678"),
+    ]
+    seats.cluster.stop(1)
+    surveys.append(seats.survey(1, partition, position))
+    assert [(one.skippable, one.undecided) for one in surveys] == [([MUST_READ], 0)] * 3

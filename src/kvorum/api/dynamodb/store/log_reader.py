@@ -1,7 +1,6 @@
 """Reads entries from the Raft logs of partitions."""
 
 from collections.abc import Sequence
-from functools import partial
 from itertools import compress
 from typing import Final
 
@@ -11,7 +10,6 @@ from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.store.bulk_reads import scan_all
 from kvorum.base.thresholds import RETENTION_US
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
@@ -151,10 +149,3 @@ def read_log_ends(call: NodeCall, table: bytes, partitions: Sequence[int]) -> St
         for partition in partitions
     ]
     return [end_of(decode_scan_result(one)) for one in (yield from scan_all(call, table, ranges))]
-
-
-def survey_logs(call: NodeCall, table: bytes, first: int, positions: list[int]) -> Steps[LogSurvey]:
-    """Find out which of the logs from ``first`` on may have changes at or after ``positions``."""
-    surveys = call.node.feature(AtomicTables).log_surveys
-    survey: LogSurvey = yield from call.wait_for(partial(surveys.survey, table, first, positions))
-    return survey

@@ -23,9 +23,9 @@ from kvorum.api.dynamodb.store.log_reader import (
     LogEntryReader,
     end_of,
     start_of,
-    survey_logs,
 )
 from kvorum.api.dynamodb.streams.records import LockedItem, StreamLogEntry, locked_in
+from kvorum.api.dynamodb.streams.surveys import survey_logs
 from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES
 from kvorum.features.atomic.log_survey import MUST_READ, LogSurvey
 from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time

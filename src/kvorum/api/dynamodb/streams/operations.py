@@ -22,10 +22,11 @@ from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.schema.request_types import Name, Shape
 from kvorum.api.dynamodb.schema.request_validation import decode, table_named
 from kvorum.api.dynamodb.store.catalog import DynamoTable, StreamRecord, TableRecord
-from kvorum.api.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, LOGS_AT_ONCE, survey_logs
+from kvorum.api.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, LOGS_AT_ONCE
 from kvorum.api.dynamodb.streams.records import FIRST_RUN, PAGE_DIGITS, sequence_number
 from kvorum.api.dynamodb.streams.shard_order import order_of, partitions_of, shards_of
 from kvorum.api.dynamodb.streams.shard_reader import RECORDS_MAX, ShardReader, StreamEnded
+from kvorum.api.dynamodb.streams.surveys import survey_logs
 from kvorum.api.dynamodb.tables.deleted_tables import find_deleted_table, list_deleted_tables
 from kvorum.api.dynamodb.tables.index_definitions import described_keys
 from kvorum.api.dynamodb.tables.operations import arn_of

@@ -255,20 +255,10 @@ class RaftGroups:
     def is_reliable(self, partition: int) -> bool:
         """Return whether this owner has all entries that it has acknowledged, and their records.
 
-        The result is False while the partition moves, and until its log has been loaded.
+        The result is False while the partition moves, and until its log has been loaded. For speed,
+        the polled conditions of the log that forbid ``REPORT`` are tested directly.
         """
-        return self._is_reliable(partition, self.logs.get(partition))
-
-    def reliable_logs(self, first: int, count: int) -> list[RaftLog | None]:
-        """Return the loaded logs of consecutive partitions, with None unless ``is_reliable``."""
-        logs: list[RaftLog | None] = []
-        for partition in range(first, first + count):
-            log = self.logs.get(partition)
-            logs.append(log if log is not None and self._is_reliable(partition, log) else None)
-        return logs
-
-    def _is_reliable(self, partition: int, log: RaftLog | None) -> bool:
-        """For speed, test the polled conditions of the log that forbid ``REPORT`` directly."""
+        log = self.logs.get(partition)
         if not (
             0 <= partition < self.ring.partitions
             and self.primary_region.owns(partition)
@@ -281,6 +271,26 @@ class RaftGroups:
                 partition not in self._known_terms and self._core.partitions.get(partition).complete
             )
         return log.is_readable and log.is_voting
+
+    def voting_logs(self, first: int, count: int) -> list[RaftLog | None]:
+        """Return the loaded logs of consecutive partitions, with None where a vote would not count.
+
+        Such a log has all entries that this owner has acknowledged. Unlike with ``is_reliable``,
+        the partition may be moving, and its records may be catching up.
+        """
+        forbidden, primary_region = self.conditions.forbidden, self.primary_region
+        logs: list[RaftLog | None] = []
+        for partition in range(first, first + count):
+            log = self.logs.get(partition)
+            is_counted = (
+                log is not None
+                and log.is_readable
+                and log.is_voting
+                and primary_region.owns(partition)
+                and not forbidden[partition] & VOTE
+            )
+            logs.append(log if is_counted else None)
+        return logs
 
     def put_id_time(self) -> int:
         """Return the current time on the clock that measures the age of retried puts.
