@@ -86,8 +86,8 @@ class KvorumCache(BaseCache):
         connection = _connections.get(key)
         if connection is None:
             for other in [*_connections]:
-                if other[0] not in (None, test_cluster):
-                    _connections.pop(other, None)  # This closes the client of an earlier test.
+                if other[0] not in (None, test_cluster) and (old := _connections.pop(other, None)):
+                    old.client.close()  # It belongs to an earlier test.
             opened = self._connect()
             connection = _connections.setdefault(key, opened)
             if connection is not opened:  # Another thread was faster.

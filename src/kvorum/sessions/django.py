@@ -27,15 +27,23 @@ from kvorum.sessions import LOGIN_COOKIE_SUFFIX, Saved, SessionTable, is_valid_k
 # this byte.
 NON_JSON_PREFIX = b"\0"
 LOGIN_FIELDS = ("_auth_user_id",)  # Where ``django.contrib.auth`` stores the user.
+# The clients of test clusters, each with its ``made_by``. If the garbage collector had to close
+# them, their sockets would cause a ``ResourceWarning`` in a later test.
+_test_clients: list[tuple[object, Client]] = []
 
 
 @lru_cache(maxsize=1)
 def _connected(name: str, serializer: type[Any], made_by: object) -> SessionTable:
     """Return the session table. The first call connects to the cluster.
 
-    ``made_by`` is only part of the cache key, so that each test cluster gets a new client.
+    ``made_by`` is part of the cache key, so that each test cluster gets a new client.
     """
-    return SessionTable(kvorum.connect(), name, settings.SESSION_COOKIE_AGE, _codec(serializer()))
+    while _test_clients and _test_clients[0][0] is not made_by:
+        _test_clients.pop(0)[1].close()
+    client = kvorum.connect()
+    if made_by is not None:
+        _test_clients.append((made_by, client))
+    return SessionTable(client, name, settings.SESSION_COOKIE_AGE, _codec(serializer()))
 
 
 def _codec(serializer: Any) -> Codec[Any]:

@@ -91,3 +91,4 @@ def test_backends_of_django_use_the_cluster_of_each_test(tmp_path: Path) -> None
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "3 passed in" in done.stdout, done.stdout
+    assert done.returncode == 0, done.stderr  # At its end, pytest looks for unclosed sockets.
