@@ -18,6 +18,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+from kvorum.testing.leftover_threads import CLUSTER_ENDED
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
@@ -25,10 +26,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 C = TypeVar("C", bound=Call)
 
-CLUSTER_ENDED: Final = (
-    "this client belongs to the simulated cluster of a test that has ended: connect in each "
-    "test. If a module connects at import time, reload that module in each test"
-)
 # While only long polls are waiting, virtual time normally runs no faster than real time. Right
 # after a poll is sent, this much virtual time can pass without that limit, so that a response which
 # is already available arrives at once.
@@ -157,6 +154,12 @@ class SimulatedRuntime(BlockingRuntime):
                 self._session.release(put)
 
 
+def _refuse_if_over(cluster: "Cluster") -> None:
+    if cluster.is_over:
+        cluster.scheduler.stop_if_left_over()
+        raise Refused(CLUSTER_ENDED)
+
+
 def submit(cluster: "Cluster", io: SimulatedIoAdapter, batch: list[Any], call: Call) -> None:
     """Send requests, and count them as pending in ``call``."""
 
@@ -166,8 +169,7 @@ def submit(cluster: "Cluster", io: SimulatedIoAdapter, batch: list[Any], call: C
             call.open += 1
             session.submit(request)
 
-    if cluster.is_over:
-        raise Refused(CLUSTER_ENDED)
+    _refuse_if_over(cluster)
     with cluster.scheduler:
         io.call_session(send)
         if are_long_polls(batch):
@@ -182,8 +184,7 @@ def are_long_polls(batch: list[Any]) -> bool:
 
 def start_timer(cluster: "Cluster", io: SimulatedIoAdapter, duration: int, call: Call) -> None:
     """Keep a call pending for ``duration`` microseconds of virtual time."""
-    if cluster.is_over:
-        raise Refused(CLUSTER_ENDED)
+    _refuse_if_over(cluster)
     call.open += 1
     with cluster.scheduler:
         io.world.schedule.after(duration, call.settled)

@@ -10,6 +10,8 @@ A long poll, such as that of a background worker in ``changes()``, is an *idle* 
 are only idle waits and some other thread or task could still act, virtual time advances no faster
 than real time. Otherwise a lock would expire while the test sleeps for a millisecond.
 
+When the cluster ends, the threads that still use it are stopped (``leftover_threads.py``).
+
 Only Linux reports which threads are sleeping. On other systems threads still work, but their order
 is not deterministic.
 """
@@ -25,6 +27,7 @@ from types import FrameType
 from typing import Any, Final, Self
 
 from kvorum.simulator.runtime.scheduler import Schedule
+from kvorum.testing.leftover_threads import stopping_error
 
 # The interval between checks of whether the other threads are asleep.
 SLEEP_POLL_SECONDS: Final = 0.00005
@@ -37,6 +40,9 @@ FOREVER: Final = 1 << 62
 # does not advance at all, so short pauses cannot make two runs differ.
 IDLE_STEP_SECONDS: Final = 0.25
 IDLE_CHECK_SECONDS: Final = 0.01
+# At the end of a test, threads get this much virtual time to finish the requests that they have
+# begun. A worker thread that serves several tests is thus not stopped in the middle of a short job.
+FINISH_US: Final = 100_000
 TASKS: Final = "/proc/self/task"
 Condition = Callable[[], bool]
 
@@ -67,6 +73,14 @@ class ThreadScheduler:
     Code that changes the simulation must run inside ``with scheduler:``.
     """
 
+    # Held while a driver waits for all other threads to sleep. If the drivers of two clusters
+    # polled at the same time, neither would ever see the other one asleep.
+    _polling_lock = threading.RLock()
+
+    @classmethod
+    def reset_after_fork(cls) -> None:
+        cls._polling_lock = threading.RLock()  # Its holder does not exist in the child process.
+
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
         self._waiting: dict[threading.Thread, _Waiter] = {}
@@ -85,18 +99,46 @@ class ThreadScheduler:
         self._idle_limit = 0
         # The current virtual time, and the real time at which it was first observed.
         self._standstill = (-1, 0.0)
+        self.is_over = False
+        # The threads that the test has left running. They are stopped when they use the cluster.
+        self._leftovers: set[threading.Thread] = set()
 
     def watch_new_threads(self) -> None:
         self._bystanders = set(threading.enumerate()) - {threading.current_thread()}
         self._profiler = threading.getprofile()
         threading.setprofile(self._on_first_call)
 
-    def unwatch_new_threads(self) -> None:
+    def finish_requests(self) -> None:
+        """Give the other threads a moment to finish everything except their idle waits."""
+        own = threading.current_thread()
+        self.wait_for_time(self._schedule.now + FINISH_US, lambda: self._are_others_idle(own))
+
+    def _are_others_idle(self, own: threading.Thread) -> bool:
+        waiting = list(self._waiting.items())
+        return all(waiter.is_idle for thread, waiter in waiting if thread is not own)
+
+    def end(self) -> None:
+        """Stop the threads that wait for the cluster, and return when they have ended or sleep."""
         threading.setprofile(self._profiler)
+        with self._guard:
+            self._leftovers = self._other_threads()
+            self.is_over = True
+        if self._leftovers:
+            self._wait(lambda: len(self._waiting) == 1)
+
+    def _other_threads(self) -> set[threading.Thread]:
+        """Return the other threads that the test has started, or that wait for the cluster."""
+        started = set(threading.enumerate()) - self._bystanders
+        return started.union(list(self._waiting)) - {threading.current_thread()}
+
+    def stop_if_left_over(self) -> None:
+        """Stop the current thread or task if its thread has outlived the cluster."""
+        if self.is_over and threading.current_thread() in self._leftovers:
+            raise stopping_error()
 
     def _on_first_call(self, frame: FrameType, event: str, argument: object) -> None:
         sys.setprofile(self._profiler)
-        self.wait_until(_always)
+        self._wait(_always)  # A new thread is never stopped, because it may not use the cluster.
 
     def __enter__(self) -> Self:
         self.wait_until(_always)
@@ -146,6 +188,12 @@ class ThreadScheduler:
 
     def wait_until(self, condition: Condition, is_idle: bool = False) -> None:
         """Advance virtual time until the condition holds and it is this thread's turn."""
+        self.stop_if_left_over()
+        thread = threading.current_thread()
+        self._wait(lambda: condition() or (self.is_over and thread in self._leftovers), is_idle)
+        self.stop_if_left_over()
+
+    def _wait(self, condition: Condition, is_idle: bool = False) -> None:
         turn = _Waiter(condition, is_idle)
         thread = threading.current_thread()
         with self._guard:
@@ -170,8 +218,9 @@ class ThreadScheduler:
     def _drive(self, own: _Waiter) -> None:
         """Advance virtual time and release other threads, until this thread can continue."""
         while True:
-            while not self._is_quiet():
-                sleep(SLEEP_POLL_SECONDS)
+            with self._polling_lock:
+                while not self._is_quiet():
+                    sleep(SLEEP_POLL_SECONDS)
             with self._guard:
                 for thread in threading.enumerate():
                     turn = self._waiting.get(thread)
@@ -236,3 +285,7 @@ class ThreadScheduler:
         used = (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND  # User time plus system time.
         began = self._busy.setdefault(task, used)
         return b"never sleeps" if used - began > BUSY_THREAD_SECONDS else b""
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=ThreadScheduler.reset_after_fork)

@@ -136,6 +136,20 @@ def test_virtual_time_expires_values_and_node_clocks_can_be_skewed(
         assert [round(offsets[name] / 1e6) for name in "ac"] == [60, 0]
 
 
+def test_time_is_the_clock_by_which_values_expire() -> None:
+    with Cluster() as cluster:
+        assert time.gmtime(cluster.time())[:3] == (2026, 1, 1)
+        began = cluster.time_ns()
+        cluster.sleep(2)
+        assert cluster.time_ns() - began == 2 * 10**9
+        cluster.later(3600)
+        table = cluster.client().table("default")
+        table.set("code", b"1234", ttl_seconds=60)
+        expires_at = table.get("code").expires_at
+        assert expires_at is not None
+        assert expires_at.timestamp() - cluster.time() == pytest.approx(60, abs=1)
+
+
 def test_connect_reaches_the_simulated_cluster_without_application_changes() -> None:
     with Cluster() as cluster:
         cluster.kill("a")

@@ -1,0 +1,61 @@
+"""Stops the threads that still use a simulated cluster after its test has ended.
+
+Such a thread is stopped with an exception that ``except Exception`` does not catch. With an
+ordinary error, a consumer would retry forever, and a lock would report that it was lost.
+
+Python ignores a ``SystemExit`` that ends a thread, but pytest turns it into a warning in whichever
+test runs at that time. This module therefore keeps the exception from Python's exception hooks.
+"""
+
+import asyncio
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+from weakref import WeakSet
+
+CLUSTER_ENDED: Final = (
+    "this client belongs to the simulated cluster of a test that has ended: connect in each "
+    "test. If a module connects at import time, reload that module in each test"
+)
+_stopped_threads: Final[WeakSet[threading.Thread]] = WeakSet()
+
+
+class ClusterEnded(SystemExit):
+    """Raised in a thread that has outlived its test, when it uses that test's cluster."""
+
+
+class _FilteredHook:
+    """An exception hook that passes everything on, except for the exception of a stopped thread."""
+
+    def __init__(self, hook: Callable[[Any], object]) -> None:
+        self._hook = hook
+
+    def __call__(self, report: Any) -> None:
+        is_stop = issubclass(report.exc_type, ClusterEnded | asyncio.CancelledError)
+        if not is_stop or threading.current_thread() not in _stopped_threads:
+            self._hook(report)
+
+
+def end_quietly() -> None:
+    """Let the current thread end with ``ClusterEnded`` or a cancellation, without any report."""
+    _stopped_threads.add(threading.current_thread())
+    # The hooks are checked each time, because some releases of pytest replace them for each test.
+    if not isinstance(threading.excepthook, _FilteredHook):
+        threading.excepthook = _FilteredHook(threading.excepthook)
+    # The finalizer of a change feed makes a request, and its exception goes to this hook.
+    if not isinstance(sys.unraisablehook, _FilteredHook):
+        sys.unraisablehook = _FilteredHook(sys.unraisablehook)
+
+
+def stopping_error() -> BaseException:
+    """Return the exception that stops the current asyncio task, or else the current thread.
+
+    A task is only cancelled, because later tests may still need its event loop.
+    """
+    end_quietly()
+    try:
+        is_task = asyncio.current_task() is not None
+    except RuntimeError:  # No event loop is running in this thread.
+        is_task = False
+    return asyncio.CancelledError(CLUSTER_ENDED) if is_task else ClusterEnded(CLUSTER_ENDED)
