@@ -238,13 +238,13 @@ PAGES_WITH_BLOCKS = {
     "docs/triggers.md": 8,
     "docs/lookups.md": 10,
     "docs/import.md": 5,
-    "docs/testing.md": 8,
+    "docs/testing.md": 10,
     "docs/operate/backup.md": 5,
     "docs/operate/cluster.md": 1,
     "docs/operate/monitor.md": 3,
     "docs/operate/status.md": 3,
     "docs/operate/regions.md": 9,
-    "docs/reference/python.md": 3,
+    "docs/reference/python.md": 4,
     "docs/reference/http.md": 16,
 }
 

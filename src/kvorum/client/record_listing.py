@@ -21,7 +21,7 @@ from kvorum.base.backoff import FIRST_PAUSE_US, Backoff
 from kvorum.base.durations import SLOW_REQUEST_HEDGE
 from kvorum.base.overrides import override
 from kvorum.client.arguments import BYTES, Codec, Key, quorum
-from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of
+from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of, size_of_first_page
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Get, Request, decode_found, make_get
 from kvorum.client.results import Found
@@ -50,8 +50,8 @@ PARALLEL_PAGES: Final = 6  # The maximum number of pages that are requested at o
 HELD_PAGES_MAX: Final = 2 * PARALLEL_PAGES
 # Ranges are sized to fill this much of a page, so that few of them need a second request.
 TARGET_FILL: Final = FULL_PAGE * 3 // 4
-# The size of an iterator's first page, which is about a hundred small records.
-FIRST_FILL: Final = FULL_PAGE // 32
+# About this many small records fill a page. Nodes limit a page by its cost, not by a count.
+PAGE_RECORDS: Final = 2000
 # An owner's page ends where the owners change. If that leaves less than this fraction of a page, a
 # gathered page takes fewer messages.
 GATHERED_FRACTION: Final = 8
@@ -202,12 +202,9 @@ class RecordWalk:
         sloppy: bool | None,
         codec: Codec[Any],
         plain: bool,
-        may_stop_early: bool = False,
+        first_page_size: int | None = None,
     ) -> None:
-        """If ``plain`` is true, records that have a sort key are skipped.
-
-        If the caller ``may_stop_early``, the listing begins with a small page.
-        """
+        """If ``plain`` is true, records that have a sort key are skipped."""
         self._table = table
         self._r = quorum("r", r)
         self._sloppy = sloppy
@@ -219,7 +216,9 @@ class RecordWalk:
         # Consecutive rounds whose gets have not reached enough owners.
         self._rounds_without_quorum = 0
         self._planner = PagePlanner()
-        self._may_stop_early = may_stop_early
+        size = size_of_first_page(first_page_size, PAGE_RECORDS)
+        # The fill at which a node may end the first page, or 0 for a full page.
+        self._first_fill = max(1, size * FULL_PAGE // PAGE_RECORDS) if size < PAGE_RECORDS else 0
         self._rows: list[RecordRow] = []  # Records that were listed but not yet returned.
         self._count = READ_FIRST_COUNT
         self._needs_keys = False  # Whether the listing continues with a page of keys.
@@ -247,7 +246,7 @@ class RecordWalk:
             return [self._listing.next_page(), *self._gets]
         for start, end, owners in self._planner.plan(self._position, routes):
             prefix = self._listing.prefix
-            fill = FIRST_FILL if self._may_stop_early and not self._listing.start else 0
+            fill = 0 if self._listing.start else self._first_fill
             query = RecordPageQuery(0, b"", prefix, start, end, not self._plain, self._r, fill)
             self._pages.append(PageRequest(query, self._table, owners, routes))
         return [*self._pages, *self._gets]

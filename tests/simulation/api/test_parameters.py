@@ -45,7 +45,10 @@ PYTHON_NOT_PASSED = {
     "sends no request": "verify_webhook",
 }
 RETRY = "decides only how long a write waits for a failed node, and either outcome is allowed"
-PYTHON_NOT_JUDGED = {RETRY: "*(retry)"}
+PYTHON_NOT_JUDGED = {
+    RETRY: "*(retry)",
+    "changes only the size of pages, which test_first_page.py checks": "*(first_page_size)",
+}
 COMMANDS_NOT_PASSED = {
     "selects the nodes to connect to, which the simulator replaces": "*(--nodes), *(--via)",
     "limits only how long a failing request or handler takes": (

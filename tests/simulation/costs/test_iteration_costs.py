@@ -1,10 +1,9 @@
-"""An iteration costs about what its caller consumes, and small first pages add little to that."""
+"""A small first page makes it cheap to stop early, and adds little to a complete iteration."""
 
 from itertools import islice
 
 import pytest
 
-from kvorum.client import listing, record_listing
 from kvorum.testing import Cluster
 from tests.support.function_calls import calls_of
 
@@ -14,10 +13,10 @@ RECORDS = 1800
 VALUE = bytes(200)
 VERIFICATION_US = 20_000_000  # The nodes verify the records of a first read in the background.
 ITERATIONS = {
-    "range": lambda client: client.table("ranges").range("key", reverse=True),
-    "atomic range": lambda client: client.table("atomic").range("key"),
-    "keys": lambda client: client.table("default").keys(),
-    "records": lambda client: client.table("default").records(),
+    "range": lambda client, **options: client.table("ranges").range("key", reverse=True, **options),
+    "atomic range": lambda client, **options: client.table("atomic").range("key", **options),
+    "keys": lambda client, **options: client.table("default").keys(**options),
+    "records": lambda client, **options: client.table("default").records(**options),
 }
 
 
@@ -35,13 +34,13 @@ def client(request):
 
 
 @pytest.mark.parametrize("name", ITERATIONS)
-def test_cost_of_an_iteration_follows_the_records_that_are_consumed(client, monkeypatch, name):
-    def run(count):
+def test_cost_of_an_iteration_follows_the_records_that_are_consumed(client, name):
+    def run(count, size=16):
         """Return the keys, and the lower of two costs, because background work can coincide."""
         rows = []
 
         def iterate():
-            rows[:] = islice(ITERATIONS[name](client), count)
+            rows[:] = islice(ITERATIONS[name](client, first_page_size=size), count)
 
         cost = min(calls_of(iterate) for _ in range(2))
         return [row if name == "keys" else (row.key, row.sort_key) for row in rows], cost
@@ -49,10 +48,7 @@ def test_cost_of_an_iteration_follows_the_records_that_are_consumed(client, monk
     list(ITERATIONS[name](client))
     client.runtime.sleep(VERIFICATION_US)
     (first_keys, first_ten), (keys, whole) = run(10), run(None)
-    monkeypatch.setattr(listing, "FIRST_PAGE_ROWS", listing.PAGE_ROWS)
-    monkeypatch.setattr(listing, "FIRST_PAGE_KEYS", listing.PAGE_KEYS)
-    monkeypatch.setattr(record_listing, "FIRST_FILL", 0)
-    expected_keys, with_full_pages = run(None)
+    expected_keys, with_full_pages = run(None, None)
     assert (first_keys, keys) == (expected_keys[:10], expected_keys)
     assert len(set(keys)) == RECORDS
     assert first_ten < whole / (20 if "range" in name else 6)

@@ -155,17 +155,19 @@ class ElementTable(AnyElementTable[E]):
 
     _table_class = TableCalls
 
-    def keys(self, *, prefix: Key = b"") -> Iterator[Any]:
+    def keys(self, *, prefix: Key = b"", first_page_size: int | None = None) -> Iterator[Any]:
         """Iterate over the keys that begin with ``prefix``, in no particular order."""
-        keys: Iterator[Any] = self._table.keys(prefix=prefix)
+        keys: Iterator[Any] = self._table.keys(prefix=prefix, first_page_size=first_page_size)
         return keys
 
-    def items(self: ElementTable[_Contents[T]], *, prefix: Key = b"") -> Iterator[tuple[Any, T]]:
+    def items(
+        self: ElementTable[_Contents[T]], *, prefix: Key = b"", first_page_size: int | None = None
+    ) -> Iterator[tuple[Any, T]]:
         """Iterate over ``(key, contents)`` pairs for the keys that begin with ``prefix``.
 
         Records that have a sort key are skipped.
         """
-        for key, found in self._table.items(prefix=prefix):
+        for key, found in self._table.items(prefix=prefix, first_page_size=first_page_size):
             yield key, self[key]._contents(found)
 
     def get_many(
@@ -204,19 +206,22 @@ class AsyncElementTable(AnyElementTable[E]):
 
     _table_class = AsyncTableCalls
 
-    def keys(self, *, prefix: Key = b"") -> AsyncIterator[Any]:
+    def keys(self, *, prefix: Key = b"", first_page_size: int | None = None) -> AsyncIterator[Any]:
         """Iterate over the keys that begin with ``prefix``, in no particular order."""
-        keys: AsyncIterator[Any] = self._table.keys(prefix=prefix)
+        keys: AsyncIterator[Any] = self._table.keys(prefix=prefix, first_page_size=first_page_size)
         return keys
 
     async def items(
-        self: AsyncElementTable[_Contents[T]], *, prefix: Key = b""
+        self: AsyncElementTable[_Contents[T]],
+        *,
+        prefix: Key = b"",
+        first_page_size: int | None = None,
     ) -> AsyncIterator[tuple[Any, T]]:
         """Iterate over ``(key, contents)`` pairs for the keys that begin with ``prefix``.
 
         Records that have a sort key are skipped.
         """
-        async for key, found in self._table.items(prefix=prefix):
+        async for key, found in self._table.items(prefix=prefix, first_page_size=first_page_size):
             yield key, self[key]._contents(found)
 
     async def get_many(

@@ -566,18 +566,27 @@ class TableCalls(AnyTable[V]):
         return self._runtime.run_bulk(batch, return_exceptions)
 
     def keys(
-        self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
+        self,
+        *,
+        prefix: Key = b"",
+        r: int | None = None,
+        sloppy: bool | None = None,
+        first_page_size: int | None = None,
     ) -> Iterator[Any]:
         """Yield each key that begins with ``prefix`` once, in no particular order.
 
         The listing has every key that a ``get`` with ``r`` would find the whole time. Keys are
         ``bytes``, or ``str`` if the table was opened with ``values=`` and they are valid UTF-8.
 
+        Keys are fetched in pages, so a loop that writes can meet its own writes on a later page.
+        To avoid that, collect the keys in a list first. If you expect to stop early, pass the
+        approximate number of keys that you need as ``first_page_size``.
+
         Raises ``QuorumNotMet`` if a partition has fewer than ``r`` available owners. With
         ``sloppy=True``, one owner is enough. A listing that may lack keys issues an
         ``IncompleteReadWarning``. Raises ``UnknownTable`` if the table is missing or is dropped.
         """
-        walk = KeyWalk(self.name, prefix, self._values, r, sloppy)
+        walk = KeyWalk(self.name, prefix, self._values, r, sloppy, first_page_size)
         outage = OutageLimit(self._runtime)
         while not walk.done:
             for result in self._runtime.run_many(
@@ -586,7 +595,12 @@ class TableCalls(AnyTable[V]):
                 yield from walk.take_keys(result)
 
     def items(
-        self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
+        self,
+        *,
+        prefix: Key = b"",
+        r: int | None = None,
+        sloppy: bool | None = None,
+        first_page_size: int | None = None,
     ) -> Iterator[tuple[Any, Found[V]]]:
         """Yield a ``(key, Found)`` pair for each key that begins with ``prefix``.
 
@@ -594,14 +608,19 @@ class TableCalls(AnyTable[V]):
         ``sloppy`` would return it. Records that have a sort key are skipped; use ``records`` to
         include them.
         """
-        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True, may_stop_early=True)
+        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True, first_page_size)
         outage = OutageLimit(self._runtime)
         while (rows := self._next_rows(walk, outage)) is not None:
             for record in records_of(rows, self._values):
                 yield record.key, record.found
 
     def records(
-        self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
+        self,
+        *,
+        prefix: Key = b"",
+        r: int | None = None,
+        sloppy: bool | None = None,
+        first_page_size: int | None = None,
     ) -> Iterator[Record[V]]:
         """Yield a ``Record`` for each record whose key begins with ``prefix``.
 
@@ -609,7 +628,7 @@ class TableCalls(AnyTable[V]):
         ``keys``, and each value is as up to date as a ``get`` with ``r`` and ``sloppy`` would
         return it.
         """
-        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False, may_stop_early=True)
+        walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False, first_page_size)
         outage = OutageLimit(self._runtime)
         while (rows := self._next_rows(walk, outage)) is not None:
             yield from records_of(rows, self._values)
@@ -635,6 +654,7 @@ class TableCalls(AnyTable[V]):
         limit: int | None = None,
         r: int | None = None,
         sloppy: bool | None = None,
+        first_page_size: int | None = None,
     ) -> Iterator[Record[V]]:
         """Yield the records of one key as ``Record`` objects, in the order of their sort keys.
 
@@ -642,15 +662,18 @@ class TableCalls(AnyTable[V]):
         - ``end``: the sort key at which to stop. It is not included.
         - ``reverse``: yield the same records in descending order.
         - ``limit``: the maximum number of records.
+        - ``first_page_size``: fetch only this many records at first, which makes it cheap to stop
+          early. Later pages grow to the full size.
 
-        Records are fetched in pages of up to 1,000. Without a ``limit``, the first page has 16, so
-        it is cheap to stop early. Each record is as up to date as a get would return it, but
-        together they are not a snapshot. ``r``, ``sloppy`` and the errors are as in ``get``. If
-        fallback nodes were read, records may be missing, and the read issues an
-        ``IncompleteReadWarning``.
+        Records are fetched in pages of up to 1,000. Each record is as up to date as a get would
+        return it, but together they are not a snapshot: a loop that writes can meet its own writes
+        on a later page. To avoid that, collect the records in a list first.
+
+        ``r``, ``sloppy`` and the errors are as in ``get``. If fallback nodes were read, records may
+        be missing, and the read issues an ``IncompleteReadWarning``.
         """
         query = range_query(key, start, end, flag("reverse", reverse), r, sloppy)
-        walk = RangeWalk(self.name, query, limit, self._values)
+        walk = RangeWalk(self.name, query, limit, self._values, first_page_size)
         while not walk.done:
             yield from walk.read_page(self._runtime.run_page(walk.next_page()))
 

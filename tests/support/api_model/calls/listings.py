@@ -59,10 +59,15 @@ def _with_prefix(c):
     return prefix, [key for key in RECORD_KEYS if key[0].startswith(prefix)]
 
 
+def _first_page(c):
+    size = c.choose("first page", (None, 1), 0.6)
+    return {} if size is None else {"first_page_size": size}
+
+
 @step(NATIVE)
 def list_records(c, prefix=None, options=None):
     prefix, covered = _with_prefix(c) if prefix is None else (prefix, RECORD_KEYS)
-    options = read_options(c) if options is None else options
+    options = read_options(c) | _first_page(c) if options is None else options
     call, records = c.listing(c.open().records, prefix=prefix, **options)
     _check_records(c, call, _rows_of(records), covered, options)
 
@@ -72,13 +77,13 @@ def list_items(c):
     as_elements, (prefix, covered) = _as_elements(c), _with_prefix(c)
     covered = [key for key in covered if not key[1]]
     if as_elements:
-        call, items = c.listing(c.open_elements().items, prefix=prefix)
+        call, items = c.listing(c.open_elements().items, prefix=prefix, **_first_page(c))
         listed = _by_key([(key, "", plain) for key, plain in items], covered)
         for key in covered:
             c.table.records[key].check(call, c.contents(listed.get(key)))
     else:
         options = read_options(c)
-        call, items = c.listing(c.open().items, prefix=prefix, **options)
+        call, items = c.listing(c.open().items, prefix=prefix, **options, **_first_page(c))
         _check_records(c, call, [(key, "", found) for key, found in items], covered, options)
 
 
@@ -86,7 +91,7 @@ def list_items(c):
 def list_keys(c):
     as_elements, (prefix, covered) = _as_elements(c), _with_prefix(c)
     table, options = (c.open_elements(), {}) if as_elements else (c.open(), read_options(c))
-    call, keys = c.listing(table.keys, prefix=prefix, **options)
+    call, keys = c.listing(table.keys, prefix=prefix, **options, **_first_page(c))
     listed = _by_key([(key, "", None) for key in keys], [(key, "") for key, _ in covered])
     for key in covered:
         if (key[0], "") in listed:
@@ -100,7 +105,7 @@ def read_range(c):
     reverse = c.branch("reverse", (False, True))
     start, end, limit = c.choose("range", RANGES)
     options = {"start": start, "end": end, "reverse": reverse, "limit": limit} | read_options(c)
-    call, records = c.listing(c.open().range, "r", **options)
+    call, records = c.listing(c.open().range, "r", **options, **_first_page(c))
     first, last = start or "", "z" if end is None else end
     covered = sorted(
         (key for key in RECORD_KEYS if key[0] == "r" and first <= key[1] < last), reverse=reverse

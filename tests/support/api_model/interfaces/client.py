@@ -292,11 +292,12 @@ class _Table(_Fallback):
         return kvorum.Stored(stored.context, stored.acks, stored.w, 0, b"", value)
 
     @or_python
-    def keys(self, prefix="", **options):
+    def keys(self, prefix="", first_page_size=None, **options):
+        # The other interfaces choose their own pages, which changes no result.
         return self.interface.keys(self.name, prefix, **options)
 
     @or_python
-    def range(self, key, **options):
+    def range(self, key, first_page_size=None, **options):
         if options.get("limit") == 0:
             raise Unsupported
         rows = self.interface.range(self.name, key, **options)
