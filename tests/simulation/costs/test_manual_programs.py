@@ -27,9 +27,7 @@ MINUTES = 20  # Longer than the ``for`` of any alert that a workload can cause.
 @pytest.fixture
 def cluster(monkeypatch) -> Iterator[Cluster]:
     with Cluster() as cluster:
-        ticks, choices = count(), random.Random(1)
-        clock = SimpleNamespace(time=lambda: 1 + cluster.now / 1e6, time_ns=partial(next, ticks))
-        for name, module in {"time": clock, "random": choices}.items():
+        for name, module in {"time": cluster, "random": random.Random(1)}.items():
             monkeypatch.setitem(manual().claim.__globals__, name, module)
         yield cluster
 
@@ -84,6 +82,33 @@ def test_single_worker_gets_the_jobs_in_order_with_one_claim_each(cluster):
     assert (result.tasks, result.claims) == (list(range(40)), 40)
 
 
+def filled_queue(cluster: Cluster, jobs: int) -> kvorum.Table:
+    client = cluster.client()
+    client.create_table("jobs", resolution="atomic")
+    table = client.table("jobs", values=kvorum.JSON)
+    for number in range(jobs):
+        manual().submit(table, number)
+    return table
+
+
+def test_single_worker_takes_the_oldest_free_job_after_jobs_have_failed(cluster):
+    jobs, failing = filled_queue(cluster, 40), {0, 3, 4, 11}
+
+    def work(turns: int) -> Iterator[int]:
+        for _ in range(turns):
+            job = manual().claim(jobs)
+            yield (task := job.value["task"])
+            if task not in failing:
+                jobs.delete("mail", sort_key=job.sort_key)
+
+    assert list(work(10)) == list(range(10))
+    cluster.later(30)
+    assert list(work(10)) == list(range(10, 20))
+    cluster.later(31)
+    assert list(work(23)) == [0, 3, 4, *range(20, 40)]
+    assert manual().claim(jobs) is None
+
+
 def test_queue_gains_from_more_workers(cluster):
     four, sixteen = (drain(cluster, workers, JOBS, BACKLOG) for workers in (4, 16))
     assert sixteen.claims <= 2 * len(sixteen.tasks)
@@ -91,13 +116,26 @@ def test_queue_gains_from_more_workers(cluster):
 
 
 def test_claim_finds_a_job_behind_many_claimed_ones(cluster):
-    client = cluster.client()
-    client.create_table("jobs", resolution="atomic")
-    jobs = client.table("jobs", values=kvorum.JSON)
-    for number in range(70):
-        manual().submit(jobs, number)
-    assert sorted(manual().claim(jobs).value["task"] for _ in range(70)) == list(range(70))
+    jobs = filled_queue(cluster, 70)
+    assert [manual().claim(jobs).value["task"] for _ in range(70)] == list(range(70))
     assert manual().claim(jobs) is None
+
+
+def test_top_ten_fetches_one_small_page(cluster, monkeypatch):
+    client, fetched = cluster.client(), []
+    client.create_table("scores", resolution="lww")
+    board, run = client.table("scores", values=kvorum.TEXT), client.runtime.run
+    for score in range(40):
+        manual().record(board, f"player {score}", score)
+
+    def note(request):
+        page = run(request)
+        fetched.append(len(page.rows))
+        return page
+
+    monkeypatch.setattr(client.runtime, "run", note)
+    assert list(manual().top(board, 10).values()) == list(range(39, 29, -1))
+    assert fetched == [16]
 
 
 def scrape(cluster: Cluster) -> dict[str, float]:
