@@ -3,7 +3,7 @@
 from binascii import unhexlify
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import date, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from tempfile import TemporaryFile, gettempdir
 from typing import Annotated, Final, NamedTuple
@@ -34,6 +34,7 @@ from kvorum.cli.framework.output import out, records_text, require_consent, type
 from kvorum.cli.framework.time_arguments import Moment, local_text
 from kvorum.cli.undo.report import Report
 from kvorum.cli.undo.tables import check_existed, live_tables
+from kvorum.cli.undo.times import PeriodTime, end_moment, start_moment
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
@@ -46,14 +47,6 @@ def _not_empty(text: str) -> None:
     """Reject what an unset shell variable expands to, because it could select the whole table."""
     if not text:
         raise ValueError("must not be empty")
-
-
-def _with_time_of_day(text: str) -> None:
-    try:
-        day = date.fromisoformat(text)
-    except ValueError:
-        return
-    raise ValueError(f'a date could mean its start or its end; add a time, as in "{day} 14:30"')
 
 
 class KeyOptions(NamedTuple):
@@ -109,17 +102,16 @@ def undo(
         list[str], "--table, -t NAME", "A table to revert. Can be repeated.", {"check": utf8}
     ],
     since: Annotated[
-        Moment,
+        PeriodTime,
         "--since TIME",
-        'A time just before the first bad write, such as "2026-12-20 14:31:59" (local time).',
-        {"check": _with_time_of_day},
+        'A time just before the first bad write, such as "2026-12-20 14:31:59" or 14:31 (local '
+        "time).",
     ],
     key_options: KeyOptions,
     until: Annotated[
-        Moment | None,
+        PeriodTime | None,
         "--until TIME",
         "A time just after the last bad write. The default is now. Required with --yes.",
-        {"check": _with_time_of_day},
     ] = None,
     overwrite: Annotated[
         bool,
@@ -146,10 +138,13 @@ def undo(
     The period is widened to the surrounding restore points, normally by up to a second at each end.
     If the command is interrupted, run it again with the same times; nothing is reverted twice.
 
+    Without a date, --since means today, or yesterday if that is at most 12 hours ago. --until needs
+    no date if its time has occurred only once after --since. The command prints the complete times.
+
     With --json, the command prints a line for each changed key, and then a line with the counts.
     """
     selection = key_options.selection()
-    end_time = _end_of_period(since, until, is_unattended=yes and not dry_run)
+    start_time, end_time = _period(since, until, is_unattended=yes and not dry_run)
     location = open_location(source, key_file)
     with using(gettempdir(), CommandFailed):
         scratch = TemporaryFile(prefix="kvorum-undo-")  # noqa: SIM115 (closed by the next block)
@@ -162,7 +157,7 @@ def undo(
             start, end = surrounding_points(
                 location,
                 list(by_stored_name),
-                since.time,
+                start_time,
                 end_time,
                 now_in_utc,
                 partial(_pause, client),
@@ -186,7 +181,7 @@ def undo(
                     _search_log(later, location, end, client)
             report = Report(tables, dry_run=False)
             _run(reverter, plan, report, lists_keys=True)
-    period = {"since": since.time.isoformat(), "until": end_time.isoformat()}
+    period = {"since": start_time.isoformat(), "until": end_time.isoformat()}
     points = {"start_point": start.began.isoformat(), "end_point": end.ended.isoformat()}
     _finish(report, dry_run, period | points)
 
@@ -221,13 +216,17 @@ def _search_log(
         out.note(f"{error}. {risk}")
 
 
-def _end_of_period(since: Moment, until: Moment | None, is_unattended: bool) -> datetime:
-    """Return the end of the period. Raises ``SettingsInvalid`` unless the period is valid."""
+def _period(
+    since: PeriodTime, until: PeriodTime | None, is_unattended: bool
+) -> tuple[datetime, datetime]:
+    """Return the start and end of the period. Raises ``SettingsInvalid`` unless it is valid."""
     next_second = now_in_utc().replace(microsecond=0) + SECOND
-    for option, moment in (("--since", since), ("--until", until)):
-        if moment is not None and moment.time > next_second:
+    start = start_moment(since, next_second)
+    end = next_second if until is None else end_moment(until, start, next_second)
+    for option, moment in (("--since", start), ("--until", end)):
+        if moment > next_second:
             raise SettingsInvalid(
-                f"{option} {local_text(moment.time)}: this time is in the future; it is now "
+                f"{option} {local_text(moment)}: this time is in the future; it is now "
                 f"{local_text(now_in_utc())}"
             )
     if until is None and is_unattended:
@@ -236,12 +235,15 @@ def _end_of_period(since: Moment, until: Moment | None, is_unattended: bool) -> 
             "writes made in the meantime. To revert up to now, add "
             f'--until "{local_text(next_second)}"'
         )
-    end = next_second if until is None else until.time
-    if end <= since.time:
+    if end <= start:
         raise SettingsInvalid(
-            f"--until {local_text(end)}: must be later than --since {local_text(since.time)}"
+            f"--until {local_text(end)}: must be later than --since {local_text(start)}"
         )
-    return end
+    for option, typed, moment in (("--since", since, start), ("--until", until, end)):
+        if typed is not None and not isinstance(typed.parsed, Moment):
+            complete = moment.astimezone().isoformat(" ")
+            out.note(f'{option} {typed} means "{complete}"; use that to repeat this undo later')
+    return start, end
 
 
 def _pause(client: Client) -> None:
