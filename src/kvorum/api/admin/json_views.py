@@ -64,6 +64,8 @@ class Stored(msgspec.Struct, forbid_unknown_fields=True):
     put_id: str
     context: str
     sum: str | msgspec.UnsetType = msgspec.UNSET  # The new value of a counter after an addition.
+    # The former expiry time of a value that ``kvorum touch`` has made permanent.
+    removed_expiry: str | msgspec.UnsetType = msgspec.UNSET
 
 
 Table: Any = table_type(int | None)

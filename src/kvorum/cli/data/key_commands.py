@@ -9,6 +9,7 @@ import json
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from msgspec import to_builtins
@@ -327,17 +328,38 @@ def touch(
 ) -> None:
     """Change the expiry time of a key's value, set or map.
 
+    Without --ttl, the value becomes permanent if the table has no default time to live. The command
+    reports it if the value had an expiry time.
+
     Exits with 3 if the key has no value.
     """
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         causal_context = None if context is None else context_from_text(context)
+        removed = _expiry_to_remove(client, record, write) if ttl_seconds is None else None
         stored = client.table(record.table).touch(
             key, ttl_seconds, context=causal_context, sort_key=sort_key, **write._asdict()
         )
         if stored is None:
             raise with_sort_keys_note(NotFound(f"{record} has no value"), client, record)
-        show_stored(record.key, stored, client.topology)
+        show_stored(record.key, stored, client.topology, removed)
+    if removed is not None:
+        out.note(
+            f"{record} was to expire at {removed:%Y-%m-%d %H:%M:%S} UTC, and is now permanent, "
+            "because the table has no default time to live. To let it expire, add --ttl SECONDS"
+        )
+
+
+def _expiry_to_remove(client: Client, record: RecordName, write: WriteOptions) -> datetime | None:
+    """Return the expiry time that a touch without a time to live would remove, if there is one."""
+    try:
+        if table_named(client, record.table).ttl_seconds:
+            return None
+        get = make_get(table_name(record.table), *record.keys, None, write.sloppy)
+        found: Found[bytes] = client.runtime.run(get.before_write(write.w or 0))
+    except KvorumError:
+        return None  # The touch needs the same table and replicas, and reports its own error.
+    return found.expires_at
 
 
 def delete(
@@ -690,8 +712,13 @@ def check_exclusive_write_options(
         raise SettingsInvalid("--context and --blind cannot be combined")
 
 
-def show_stored(key: str, stored: Stored, topology: Topology) -> None:
-    out.json(stored_document(key, stored, topology))
+def show_stored(
+    key: str, stored: Stored, topology: Topology, removed_expiry: datetime | None = None
+) -> None:
+    document = stored_document(key, stored, topology)
+    if removed_expiry is not None:
+        document.removed_expiry = removed_expiry.isoformat()
+    out.json(document)
     if stored.partial_read:
         out.note(PARTIAL_READ_NOTE)
     out.line(f"ok: {acks_text(topology, stored.acks)}")
