@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import threading
 import wave
 from contextlib import ExitStack, contextmanager
@@ -14,7 +15,7 @@ import pytest
 from tests.support.processes.browser import open_browser
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.haproxy import haproxy
-from tests.support.requirements import HAPROXY, requires
+from tests.support.requirements import HAPROXY, NODE_MODULES, requires
 from tests.support.waiting import wait_until
 
 pytestmark = requires("chromium")
@@ -46,6 +47,38 @@ document.body.append(element);
 FETCH = """
 const [url, options, done] = arguments;
 fetch(url, options).then(response => response.text()).then(done, () => done("blocked"));
+"""
+# Follows a feed with each replacement for EventSource, and records the keys that each one reports.
+REPLACEMENTS = """<!doctype html>
+<script src="modules/event-source-polyfill/src/eventsource.js"></script>
+<script type="importmap">{"imports": {
+  "eventsource-parser": "./modules/eventsource-parser/dist/index.js",
+  "./modules/@microsoft/fetch-event-source/lib/esm/parse":
+    "./modules/@microsoft/fetch-event-source/lib/esm/parse.js"
+}}</script>
+<script type="module">
+import { EventSource } from "./modules/eventsource/dist/index.js";
+import { fetchEventSource } from "./modules/@microsoft/fetch-event-source/lib/esm/fetch.js";
+
+const url = location.hash.slice(1);
+window.seen = { eventsource: [], polyfill: [], microsoft: [], microsoftAgain: [] };
+window.faults = [];
+function record(name, event, data) {
+  try {
+    seen[name].push(event || JSON.parse(data).key.text);
+  } catch {
+    faults.push([name, data]);
+  }
+}
+for (const [name, Source] of [["eventsource", EventSource], ["polyfill", EventSourcePolyfill]]) {
+  const feed = new Source(url);
+  feed.addEventListener("position", () => record(name, "position"));
+  feed.onmessage = event => record(name, "", event.data);
+}
+for (const name of ["microsoft", "microsoftAgain"]) {
+  fetchEventSource(url, { onmessage: message => record(name, message.event, message.data) });
+}
+</script>
 """
 
 
@@ -154,6 +187,72 @@ def test_example_page_misses_nothing_through_a_reload_and_an_outage(tmp_path, ro
         guests = dict.fromkeys(guests, "free")
         write("1A", "gus")
         wait_for_the_page()
+
+
+@requires("event-source-replacements")
+@pytest.mark.parametrize("route", ["direct", pytest.param("haproxy", marks=requires("haproxy"))])
+def test_replacements_for_event_source_miss_nothing_through_a_stop_and_a_crash(tmp_path, route):
+    (tmp_path / "modules").symlink_to(NODE_MODULES)
+    (tmp_path / "feeds.html").write_text(REPLACEMENTS)
+    with ExitStack() as stack:
+        origin = stack.enter_context(web_server(tmp_path))
+        cluster = stack.enter_context(node_allowing(origin))
+        port = cluster.processes["a"].http.port
+        if route == "haproxy":
+            port = stack.enter_context(haproxy(HAPROXY, cluster, tmp_path))
+        browser = stack.enter_context(open_browser(600, 300))
+        with cluster.connect(timeout_seconds=60) as client:
+            client.create_table("seats", resolution="atomic")
+            client.table("seats").set("earlier", b"")
+
+        def wait_for(key):
+            def has_arrived():
+                seen = browser.run("return window.seen")
+                return seen and all(key in keys for keys in seen.values())
+
+            browser.wait_until(has_arrived, f"a reader has missed {key}")
+
+        def write(*keys):
+            with cluster.connect(timeout_seconds=60) as client:
+                for key in keys:
+                    client.table("seats").set(key, b"ann")
+                    wait_for(key)
+
+        browser.get(f"{origin}/feeds.html#http://127.0.0.1:{port}/tables/seats/changes")
+        wait_for("position")
+        write("1A", "1B")
+        for row, end in enumerate(("stop", "kill"), 2):
+            getattr(cluster.processes["a"], end)()
+            cluster.start_again("a")
+            write(f"{row}A", f"{row}B")
+        assert browser.run("return faults") == []
+        assert not any("earlier" in keys for keys in browser.run("return seen").values())
+
+
+def test_page_gets_an_existing_value_at_once_and_the_manuals_loop_waits_for_changes(tmp_path):
+    manual = (ROOT / "docs" / "browsers.md").read_text()
+    (watch,) = re.findall(r"async function watch.*?\n}\n", manual, re.DOTALL)
+    with (
+        web_server(tmp_path) as origin,
+        node_allowing(origin) as cluster,
+        cluster.connect(timeout_seconds=60) as client,
+        open_browser(600, 300) as browser,
+    ):
+        table, url = client.table("default"), f"{cluster.http_url('a')}/tables/default/keys/job"
+        table.set("job", b"begun")
+        browser.get(origin)
+        for _ in range(2):  # A request that waited would outlast the browser's limit for scripts.
+            assert browser.driver.execute_async_script(FETCH, f"{url}?wait=300", {}) == "begun"
+
+        def wait_for(*values):
+            browser.wait_until(lambda: browser.run("return shown") == [*values], f"not {values}")
+
+        browser.run(f"{watch} window.shown = []; watch('{url}', value => shown.push(value));")
+        wait_for("begun")
+        table.set("job", b"done")
+        wait_for("begun", "done")
+        table.delete("job")
+        wait_for("begun", "done", None)
 
 
 @pytest.mark.parametrize("origins", ["", "http://allowed.example"], ids=["default", "another"])

@@ -27,7 +27,8 @@ CONDA_PYTHON = (
     os.environ.get("KVORUM_TEST_CONDA_PYTHON", "/opt/kvorum-conda-python") + "/bin/python"
 )
 KUBERNETES_PROGRAMS = os.environ.get("KVORUM_TEST_KUBERNETES", "/opt/kvorum-kubernetes") + "/bin"
-EVENTSOURCE = os.environ.get("KVORUM_TEST_NODE", "/opt/kvorum-node") + "/node_modules/eventsource"
+NODE_MODULES = os.environ.get("KVORUM_TEST_NODE", "/opt/kvorum-node") + "/node_modules"
+EVENTSOURCE = f"{NODE_MODULES}/eventsource"
 NODE_SUITE_MODULES = (
     os.environ.get("KVORUM_TEST_NODE_SUITES", "/opt/kvorum-node-suites") + "/node_modules"
 )
@@ -139,6 +140,7 @@ CHECKS: dict[str, Check] = {
     "go": _runs("go version"),
     "node": _runs("node --version"),
     "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
+    "event-source-replacements": _runs(f"test -d {NODE_MODULES}/event-source-polyfill"),
     "node-suites": lambda: _try(f"{NODE_SUITE_MODULES}/.bin/esbuild", "--version"),
     # The emulator cannot be tried, because it starts its server even with --help.
     "lambda-emulator": lambda: (

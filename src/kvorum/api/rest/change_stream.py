@@ -2,7 +2,7 @@
 
 An event id is a position in the feed (``event_ids.py``), which a reader sends back in
 ``Last-Event-ID`` or in the URL. Nodes know only the position after a whole batch of changes, so
-only the last change of a batch has an id. The request's headers select one of three responses:
+only the last change of a batch has an id. The request's headers select one of four responses:
 
 - Without ``Accept: text/event-stream``, the response is one batch, followed by its id. Nothing is
   sent before the batch is complete, so that every error has its HTTP status.
@@ -11,6 +11,10 @@ only the last change of a batch has an id. The request's headers select one of t
   after one batch, because programs may read it as a whole.
 - If the request also has ``Cache-Control: no-cache`` or ``no-store``, the response stays open. The
   standard makes every ``EventSource`` send both headers.
+- A web page's request without that header and without ``wait`` also stays open, because the package
+  ``@microsoft/fetch-event-source`` sends nothing else that would identify it. That package passes
+  events without data to the page, and reconnects only after a network error. It therefore gets no
+  such events, and its response ends by closing the connection before the last chunk.
 
 An HTTP error closes an ``EventSource`` permanently, and the web page cannot read the reason. Two
 kinds of errors are therefore reported with status 200:
@@ -23,6 +27,7 @@ kinds of errors are therefore reported with status 200:
 
 from abc import abstractmethod
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from typing import Final, TypeVar
 
@@ -53,6 +58,8 @@ from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.changes import NOW, OLDEST, Change, ChangesAnswer, ChangesQuery
 
 FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\n"
+# A browser would make a second tab wait for the cache entry of a stream that never completes.
+UNCACHED_FIELDS: Final = FIELDS.replace(b"no-cache", b"no-store")
 RETRY: Final = b"retry: 100\n\n"  # Tells an ``EventSource`` to reconnect after 100 ms.
 RESTART_EVENT: Final = (
     b'event: anew\ndata: {"detail":"the changes after Last-Event-ID are no longer retained, or '
@@ -73,6 +80,14 @@ NO_WAIT: Final = -1  # The request does not have the parameter ``wait``.
 TRANSIENT_STATUSES: Final = (429, 500, 503, 504)
 RECONNECT_MS: Final = 1000  # The least pause before an ``EventSource`` retries after an error.
 T = TypeVar("T")
+
+
+class Reader(Enum):
+    """The kinds of readers that accept ``text/event-stream``, as the module's docstring lists."""
+
+    ONE_BATCH = auto()
+    EVENT_SOURCE = auto()
+    PAGE_FETCH = auto()
 
 
 class Changed(msgspec.Struct, forbid_unknown_fields=True):
@@ -121,7 +136,7 @@ def reconnect_response(
     Returns None for any other request or error.
     """
     if not (
-        _is_transient(problem.code) and _wants_events(method, headers) and _stays_open(headers)
+        _is_transient(problem.code) and _wants_events(method, headers) and _is_event_source(headers)
     ):
         return None
     try:
@@ -137,9 +152,15 @@ def _wants_events(method: bytes, headers: Headers) -> bool:
     return method == b"GET" and b"text/event-stream" in headers.get(b"accept", b"")
 
 
-def _stays_open(headers: Headers) -> bool:
+def _is_event_source(headers: Headers) -> bool:
     caching = headers.get(b"cache-control", b"").lower()
     return b"no-cache" in caching or b"no-store" in caching
+
+
+def _is_browser(headers: Headers) -> bool:
+    # Browsers send Origin only to other origins, and Sec-Fetch-* only over HTTPS and to their own
+    # machine. PowerShell also calls itself Mozilla, and Node.js also sends Accept-Language.
+    return headers.get(b"user-agent", b"").startswith(b"Mozilla/") and b"accept-language" in headers
 
 
 def _is_transient(code: str) -> bool:
@@ -147,8 +168,11 @@ def _is_transient(code: str) -> bool:
 
 
 def _reconnect_lines(reason: str, last_id: bytes, wait_ms: int = 0) -> bytes:
-    comment = " ".join(reason.split()).encode()
-    return b"retry: %d\n: %b\n\nid: %b\n\n" % (max(wait_ms, RECONNECT_MS), comment, last_id)
+    return b"retry: %d\n%b\nid: %b\n\n" % (max(wait_ms, RECONNECT_MS), _comment(reason), last_id)
+
+
+def _comment(text: str) -> bytes:
+    return b": %b\n" % " ".join(text.split()).encode()
 
 
 class _FeedRequest(StreamedRequest):
@@ -161,19 +185,21 @@ class _FeedRequest(StreamedRequest):
 
     def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
-        parameters = parse_query(head.query, ("wait", "last_event_id"))
+        parameters = parse_query(head.query, ("wait", "last_event_id", "lastEventId"))
         self._wait_seconds = int_parameter("wait", parameters, 0, WAIT_SECONDS_MAX, NO_WAIT)
         self._until = self.connection.driver.env.now + max(self._wait_seconds, 0) * 1_000_000
         # The newest event id that the reader has. Empty if it has none yet. An ``EventSource``
-        # reconnects with its original URL, so the id in the header is the newer one.
+        # reconnects with its original URL, so the id in the header is the newer one. The package
+        # ``event-source-polyfill`` adds ``lastEventId`` to that URL in place of the header.
         in_header = head.headers.get(b"last-event-id", b"")
-        self._last_id = in_header or parameters.get("last_event_id", b"")
+        parameter = "lastEventId" if parameters.get("lastEventId") else "last_event_id"
+        self._last_id = in_header or parameters.get(parameter, b"")
         try:
             self._given_id = parse_event_id(self._last_id) if self._last_id else EventId([NOW])
         except ValueError:
             raise HttpProblem(
                 "bad_header" if in_header else "bad_query",
-                f"{'Last-Event-ID' if in_header else 'last_event_id'} is not a valid event id; "
+                f"{'Last-Event-ID' if in_header else parameter} is not a valid event id; "
                 "send an id exactly as you received it from this table's change feed",
             ) from None
         self._position = self._given_id.numbers
@@ -317,14 +343,22 @@ class ChangeBatch(_FeedRequest):
 class EventStream(_FeedRequest):
     """A request from an event reader, whose events are written as the changes arrive."""
 
-    __slots__ = ("_is_stalled", "_stays_open")
+    __slots__ = ("_is_stalled", "_reader")
 
     def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
-        self._stays_open = _stays_open(head.headers)
+        self._reader = Reader.ONE_BATCH
+        if _is_event_source(head.headers):
+            self._reader = Reader.EVENT_SOURCE
+        elif self._wait_seconds == NO_WAIT and _is_browser(head.headers):
+            self._reader = Reader.PAGE_FETCH
         if self._stays_open and self._wait_seconds == NO_WAIT:
             self._until = NEVER
         self._is_stalled = False  # True while the reader has not read the earlier events.
+
+    @property
+    def _stays_open(self) -> bool:
+        return self._reader is not Reader.ONE_BATCH
 
     @override
     def begin(self) -> None:
@@ -339,8 +373,12 @@ class EventStream(_FeedRequest):
             # The reader learns at once that it is connected. An id from the URL becomes its last
             # id, so that it does not report an empty one with the changes that have no id.
             is_in_url = not self._head.headers.get(b"last-event-id")
-            self._write(b"id: %b\n\n" % self._last_id if is_in_url else b"")
+            self._write(self._id_without_event() if is_in_url else b"")
         super().begin()
+
+    def _id_without_event(self) -> bytes:
+        line = b"id: %b\n" % self._last_id
+        return line if self._reader is Reader.PAGE_FETCH else line + b"\n"
 
     @override
     def _on_batch(self, batch: ChangesAnswer, event_id: bytes) -> None:
@@ -353,7 +391,7 @@ class EventStream(_FeedRequest):
         data = restart + b"\n".join(events)
         is_complete = bool(batch.changes or restart) and not self._stays_open
         if is_complete or not self._has_time_left or self.api.closing:
-            self._end(data or b"id: %b\n\n" % self._last_id)
+            self._end(data or self._id_without_event())
             return
         self._write(data or HEARTBEAT)
         if batch.changes:
@@ -391,14 +429,21 @@ class EventStream(_FeedRequest):
 
     def _request_reconnect(self, reason: str) -> None:
         """End the response, and tell the ``EventSource`` to reconnect in one second."""
-        self._end(_reconnect_lines(reason, self._last_id))
+        if self._reader is Reader.PAGE_FETCH:
+            self._end(_comment(reason))  # One second is this reader's default.
+        else:
+            self._end(_reconnect_lines(reason, self._last_id))
 
     def _write(self, data: bytes, is_last: bool = False) -> None:
-        if not self._has_head:
+        if not self._has_head and self._reader is Reader.PAGE_FETCH:
+            self._write_head(UNCACHED_FIELDS + UNBUFFERED)
+        elif not self._has_head:
             self._write_head(FIELDS + UNBUFFERED)
             data = RETRY + data
         self._write_part(data, is_last)
 
     def _end(self, data: bytes) -> None:
-        self._write(data, is_last=True)
+        must_break = self._reader is Reader.PAGE_FETCH
+        self._write(data, is_last=not must_break)
+        self.close = self.close or must_break
         self._finish_stream()

@@ -3,7 +3,12 @@
 With ``If-None-Match``, the request waits until the record has a different ETag. Without that
 header, it waits until the key has a value. The key is read once, and again whenever its change
 token (``mark``) changes. See ``features/locks/watch.py``.
+
+Responses must not be cached. A browser would add the cached ETag to the page's next request, which
+would then wait for a change although the page has only asked for a value.
 """
+
+from typing import Final
 
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
@@ -17,6 +22,9 @@ from kvorum.model.users import AccessLevel
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+
+NO_CACHE: Final = b"Cache-Control: no-cache\r\n"
+NO_STORE: Final = b"Cache-Control: no-store\r\n"
 
 
 class WaitingGet(KeyGet):
@@ -84,7 +92,10 @@ class WaitingGet(KeyGet):
             refusal = access.refusal(head.caller, need)
             if error := refusal or access.key_refusal(head.caller, need, head.key):
                 answer = answer_problem(code_of(error), str(error))
-        super().finish(answer)
+        fields = answer.fields.replace(b"\n" + NO_CACHE, b"\n")
+        if NO_STORE not in fields:
+            fields += NO_STORE
+        super().finish(HttpResponse(answer.status, fields, answer.body, answer.compressible))
 
     def _is_unchanged(self, answer: HttpResponse) -> bool:
         if self._condition is None:

@@ -308,6 +308,7 @@ _FEED_DESCRIPTION: Final = (
     "and created again. The feed then restarts with the oldest retained change. An event named "
     "`position` only carries an id. The response stays open if the request has "
     "`Accept: text/event-stream` and `Cache-Control: no-cache`, as that of an EventSource does. "
+    "A browser's request without `wait` needs only the first header. "
     "Otherwise it ends after one batch of changes."
 )
 _STORED: Final[Document] = {
@@ -379,6 +380,11 @@ _FEED_PARAMETERS: Final = (
         "last_event_id",
         schema_of(str),
         "Like the header Last-Event-ID, which a web page cannot set. The header takes precedence.",
+    ),
+    query(
+        "lastEventId",
+        schema_of(str),
+        "The name that EventSource polyfills use. It takes precedence over last_event_id.",
     ),
     _header(
         "Last-Event-ID",

@@ -323,6 +323,9 @@ class CarefulHttp(Http):
 class BatchHttp(Http):
     """Sends each get, put, touch and delete in a batch, and each write twice with one id."""
 
+    def _feed_position(self, event_id):
+        return {}, {"lastEventId": event_id}
+
     def _operation(self, op, place, data=None, content_type="", replace=False, **options):
         if options.pop("if_absent", False) or (op == "get" and data):
             raise Unsupported  # A batch has neither ``If-None-Match`` nor ``X-Kvorum-After``.

@@ -324,6 +324,62 @@ def test_id_in_the_url_resumes_the_feed_unless_the_header_has_one() -> None:
     assert written.index(f"id: {first}\n\n".encode()) < written.index(b"data: ")
 
 
+def test_id_that_a_polyfill_adds_to_the_url_overrides_the_original_one() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    _, first = events_of(client.ask("GET", CHANGES))
+    put(http, client, "12A", b"ann")
+    (_,), second = events_of(client.ask("GET", f"{CHANGES}?lastEventId={first}"))
+    both = f"{CHANGES}?last_event_id={first}&lastEventId={second}"
+    assert events_of(client.ask("GET", both)) == ([], second)
+    assert "lastEventId" in problem(client.ask("GET", f"{CHANGES}?lastEventId=x%0Ay"))["detail"]
+
+
+PAGE_FETCH = EVENT_READER | {"User_Agent": "Mozilla/5.0 (X11)", "Accept_Language": "en"}
+
+
+@pytest.mark.parametrize("cause", ["drop", "stop"])
+def test_stream_of_a_page_has_no_empty_event_and_breaks_off_at_its_end(cause: str) -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    _, last = events_of(client.ask("GET", CHANGES))
+    reader = http.client().send(request("GET", f"{CHANGES}?last_event_id={last}", **PAGE_FETCH))
+    for key in ("12A", "12B"):
+        put(http, client, key, b"ann")
+        end_pause(http)
+    assert not reader.ended
+    if cause == "drop":
+        client.ask("DELETE", "/tables/seats")
+        http.one.advance(21 * SECOND_US)
+    else:
+        http.api.refuse()
+        CleanShutdown(InboundSessions(http.one.node, http.one.config), SECOND_US).advance_stop()
+    events = received_events(http, reader)
+    assert keys_in(events) == ["12A", "12B"]
+    assert reader.transport.written.count(b"\n\n") == len(events)
+    assert b"Cache-Control: no-store" in reader.transport.written
+    assert (reader.ended, has_ended(reader)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("query", "headers"),
+    [
+        ("?wait=0", PAGE_FETCH),
+        ("?wait=30", PAGE_FETCH),
+        ("", PAGE_FETCH | {"Accept": "*/*"}),
+        ("", PAGE_FETCH | {"User_Agent": "node"}),
+        ("", EVENT_READER | {"User_Agent": "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4"}),
+    ],
+)
+def test_polling_pages_and_programs_get_one_batch(query: str, headers: dict[str, str]) -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "earlier", b"")
+    _, last = events_of(client.ask("GET", CHANGES))
+    put(http, client, "12A", b"ann")
+    (change,), _ = events_of(client.ask("GET", CHANGES + query, Last_Event_ID=last, **headers))
+    assert change["key"] == {"text": "12A"}
+
+
 def assert_told_to_retry(reply: HttpResponse, cause: str) -> None:
     assert events_of(reply)[0] == []
     assert int(re.findall(rb"retry: (\d+)", reply.body)[-1]) >= 1000

@@ -131,3 +131,18 @@ def test_long_poll_waits_with_the_etag_from_an_older_node(client: Client) -> Non
     start_long_poll(client, etag, 1)
     (reply,) = responses_after(client, 2 * SECOND_US)
     assert (reply.status, reply.headers["etag"]) == (304, etag)
+
+
+def test_no_response_to_a_long_poll_may_be_cached(client: Client) -> None:
+    def poll(etag: str = "") -> HttpResponse:
+        start_long_poll(client, etag, 1)
+        (reply,) = responses_after(client, 2 * SECOND_US)
+        assert reply.headers["cache-control"] == "no-store"
+        return reply
+
+    assert poll().status == 404
+    client.ask("PUT", f"{KEY}?durability=none", b"book")
+    assert poll(poll().headers["etag"]).status == 304
+    assert client.ask("GET", KEY).headers["cache-control"] == "no-cache"
+    client.ask("PUT", f"{KEY}?durability=none", b"pen")
+    assert poll().status == 300
