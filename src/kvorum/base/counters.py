@@ -17,6 +17,9 @@ MEANINGS: Final[dict[str, str]] = {
     "puts_ok": "puts that succeeded",
     "puts_refused": "puts that were refused, so that nothing was written",
     "puts_unknown": "puts whose outcome is unknown",
+    "partial_writes": (
+        "writes that went ahead although fewer than r replicas responded to the read before them"
+    ),
     "gets_ok": "gets that succeeded",
     "gets_refused": "gets that were refused",
     "gets_that_may_miss": (
@@ -304,6 +307,7 @@ class Counters:
     puts_ok: int
     puts_refused: int
     puts_unknown: int
+    partial_writes: int
     gets_ok: int
     gets_refused: int
     gets_that_may_miss: int

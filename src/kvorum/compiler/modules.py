@@ -29,8 +29,8 @@ COMPILED: Final = {
     "api/http": "connection exchange request_parser",
     "base": "counters durations fault_points thresholds",
     "client/core": "connection_pool key_order late_responses node_connection own_writes"
-    " pending_requests repeat_budget retry_policy routing send_window session slow_nodes transfers"
-    " upload_meter",
+    " partial_reads pending_requests repeat_budget retry_policy routing send_window session"
+    " slow_nodes transfers upload_meter",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
     "features": "read_your_writes",

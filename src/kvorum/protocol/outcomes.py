@@ -87,13 +87,13 @@ def asks_for_preparation(failure: bytes) -> bool:
 
 
 def refuse(
-    shared: SharedState, client: ClientChannel, payload: bytes, code: int, text: str
+    shared: SharedState, client: ClientChannel, payload: bytes, code: int, text: str, offer: int = 0
 ) -> None:
     """Refuse and count a get or put that has not been admitted. Raises ``FrameInvalid``."""
     if len(payload) < GET_HEAD_BYTES:
         raise FrameInvalid("the request is truncated")
     count_refusal(shared, client, payload, code)
-    client.send(refused_frame(u32(payload, REQUEST_NUMBER_OFFSET), code, text))
+    client.send(refused_frame(u32(payload, REQUEST_NUMBER_OFFSET), code, text, offer))
 
 
 def count_response(

@@ -20,6 +20,7 @@ from typing import Final
 from librt.strings import BytesWriter, write_i32_le, write_i64_le
 from mypy_extensions import mypyc_attr
 
+from kvorum.errors import QUORUM_NOT_MET
 from kvorum.model.binary import Unpack, u32, u64, write_u32, write_u64
 from kvorum.wire.framing import (
     GET,
@@ -53,11 +54,15 @@ ANY_VALUE: Final = b"\0"
 # the lowest allowed sum and the highest allowed sum, separated by spaces. The last two may be
 # empty, and the response is that of a get, containing the sum.
 CHANGE: Final = 64
-# Put flag: the client understands ``PARTIAL_READ`` in the response. Older nodes ignore the flag.
+# Put flag: the client accepts a partial read, and understands ``PARTIAL_READ`` in the response.
+# Older nodes ignore the flag.
 REPORT_READ: Final = 128
-# Get flag for tables that are not atomic: the client reads in order to write, so the get needs no
-# more nodes than that write. The bits from ``WRITE_QUORUM_SHIFT`` up hold the write's ``w``, or 0
-# for the table's setting. Older nodes ignore both.
+# Get flag for tables that are not atomic: the client reads only to learn which versions a write
+# will replace. The bits from ``WRITE_QUORUM_SHIFT`` up hold that write's ``w``, or 0 for the
+# table's setting. If only ``w`` nodes are available, the refusal offers a partial read
+# (``offer_of``). Older nodes ignore the flag.
+TO_REPLACE: Final = 1
+# Get flag, with ``TO_REPLACE``: make the partial read instead of offering it.
 BEFORE_WRITE: Final = 8
 WRITE_QUORUM_SHIFT: Final = 4
 # Get flag for atomic tables: scan the table's records between two engine keys of one partition
@@ -73,6 +78,9 @@ FOLLOWS: Final = 2
 # Retry flag, only with ``RESENT``: no attempt was sent before ``first_sent``. Without this flag, a
 # resent function call may be the retry of an AWS SDK, whose first attempt has an unknown age.
 AGE_KNOWN: Final = 4
+# Retry flag: offer a partial read instead of making it (``offer_of``). Older nodes would take the
+# flag for a retry, so it goes only to nodes that announce ``Welcome.offers_partial_reads``.
+FULL_READ: Final = 16
 RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
 DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
@@ -140,8 +148,9 @@ _get_ok: Final = Struct("<BBHIHHI")
 unpack_get_ok: Final = _get_ok.unpack_from
 GET_OK_HEAD_BYTES: Final = _get_ok.size
 
-# Header of ``REFUSED`` and ``UNKNOWN``: kind, error code, milliseconds to wait before a retry (only
-# for ``THROTTLED``), request number. The error text follows.
+# Header of ``REFUSED`` and ``UNKNOWN``: kind, error code, detail, request number. The error text
+# follows. The detail is the milliseconds to wait before a retry, except for ``QUORUM_NOT_MET``
+# (``offer_of``).
 _failure: Final = Struct("<BBHI")
 _pack_failure: Final = _failure.pack
 unpack_failure: Final = _failure.unpack_from
@@ -284,7 +293,7 @@ class PutRequest:
         self.sloppy = payload[10]
         type_length = payload[11]
         self.sort_length: int = payload[12] | payload[13] << 8
-        self.retry_flags = payload[RETRY_FLAGS_OFFSET]
+        self.retry_flags = payload[RETRY_FLAGS_OFFSET] & ~FULL_READ
         self.lifetime = payload[LIFETIME_OFFSET]
         self.context_length: int = u32(payload, 16)
         self.client_id = payload[28:36]
@@ -326,6 +335,10 @@ class PutRequest:
     @property
     def table_id(self) -> bytes:
         return self.payload[TABLE_IN_PUT:28]
+
+    @property
+    def demands_full_read(self) -> bool:
+        return self.payload[RETRY_FLAGS_OFFSET] & FULL_READ != 0
 
     @property
     def predecessor_id(self) -> bytes:
@@ -448,10 +461,10 @@ def get_ok_frame(
     return writer.getvalue()
 
 
-def refused_frame(request: int, code: int, text: str, wait_ms: int = 0) -> bytes:
+def refused_frame(request: int, code: int, text: str, detail: int = 0) -> bytes:
     """Return the response frame for a refused request, which means that nothing was written."""
     body = text.encode()
-    head = _pack_failure(REFUSED, code, min(wait_ms, WAIT_MS_MAX), request)
+    head = _pack_failure(REFUSED, code, min(detail, WAIT_MS_MAX), request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
 
@@ -510,6 +523,19 @@ def as_retry(payload: bytes) -> bytes:
     old = payload[RETRY_FLAGS_OFFSET]
     flags = bytes((old if old & RESENT else old | RESENT | AGE_KNOWN,))
     return payload[:RETRY_FLAGS_OFFSET] + flags + payload[RETRY_FLAGS_OFFSET + 1 :]
+
+
+def without_full_read(payload: bytes) -> bytes:
+    """Return the payload of a put without the flag ``FULL_READ``."""
+    flags = bytes((payload[RETRY_FLAGS_OFFSET] & ~FULL_READ,))
+    return payload[:RETRY_FLAGS_OFFSET] + flags + payload[RETRY_FLAGS_OFFSET + 1 :]
+
+
+def offer_of(refusal: bytes) -> int:
+    """Return how many replicas a partial read would have, or 0 if a refusal offers none."""
+    if len(refusal) < FAILURE_HEAD_BYTES or refusal[CODE_OFFSET] != QUORUM_NOT_MET:
+        return 0
+    return refusal[2] | refusal[3] << 8
 
 
 def following(counter: int, lowest_open: int, predecessor: int) -> int:

@@ -1,4 +1,4 @@
-"""A write to a sloppy table needs no more nodes than its ``w``, even if it reads first."""
+"""A write to a sloppy table needs no more nodes than its ``w``, unless it uses what it reads."""
 
 from contextlib import contextmanager
 
@@ -15,12 +15,11 @@ from kvorum.testing import Cluster
 
 # The writes that read the key first, and return a result.
 WRITES = (
-    lambda client: client.table("siblings").touch("k", 600),
     lambda client: client.table("siblings").set("k", b"2"),
-    lambda client: client.table("siblings").update("k", lambda values: b"".join(values) + b"3"),
     lambda client: client.table("lww").set_many({"k": b"2"})[0],
     lambda client: client.table("lww").delete("k"),
     lambda client: client.maps("map")["k"].change({"pen": 2}, ["book"]),
+    lambda client: client.table("map").touch("k", 600),
     lambda client: client.sets("set")["k"].change(["pen"], ["book"]),
     lambda client: client.table("counter").delete("k"),
 )
@@ -51,7 +50,7 @@ def test_write_needs_only_w_nodes_and_reports_a_partial_read(r, w, down, fault):
         assert {(one.w, one.partial_read) for one in results} == {(w, 3 - len(down) < r)}
         cluster.start(down)
         cluster.sleep(10)
-        assert client.table("siblings").get("k", r=3).values == (b"23",)
+        assert client.table("siblings").get("k", r=3).values == (b"2",)
         assert not client.table("lww").get("k", r=3)
         assert client.maps("map")["k"].read() == {"pen": 2}
         assert client.sets("set")["k"].read() == {"pen"}
@@ -72,28 +71,73 @@ def test_options_of_a_call_decide_how_many_nodes_it_needs():
         cluster.kill("ab")
         table = client.table("siblings")
         assert table.set("k", b"2", w=1).partial_read
-        assert table.update("k", b"".join, w=1).partial_read
         assert not table.put("other", b"2", w=1).partial_read
-        for options in ({"r": 2}, {"sloppy": False}):
-            with pytest.raises(kvorum.QuorumNotMet):
-                table.update("k", b"".join, w=1, **options)
+        assert table.update("k", b"".join, w=1, r=1).value == b"2"
+        with pytest.raises(kvorum.QuorumNotMet):
+            table.set("k", b"3", w=1, sloppy=False)
+
+
+@pytest.mark.parametrize("kind", ["siblings", "lww"])
+@pytest.mark.parametrize(("r", "down"), [(2, "ab"), (3, "a")])
+def test_write_that_uses_the_value_it_reads_needs_r_replicas(r, down, kind):
+    with filled(r=r, w=1) as (cluster, client):
+        cluster.kill(down)
+        with pytest.raises(kvorum.QuorumNotMet):
+            client.table(kind).update("k", lambda values: pytest.fail("merge was called"))
+        with pytest.raises(kvorum.QuorumNotMet):
+            client.table(kind).touch("k", 600)
+
+
+@pytest.mark.parametrize("kind", ["map", "set"])
+@pytest.mark.parametrize("is_data_dropped", [False, True])
+def test_partial_read_never_discards_elements_that_seem_to_have_expired(kind, is_data_dropped):
+    def cart(client):
+        return (client.maps if kind == "map" else client.sets)("carts")["k"]
+
+    def add(client, item):
+        return cart(client).change({item: 1}, ttl_seconds=86_400, extend_only=True)
+
+    with Cluster() as cluster, cluster.client("a") as phone, cluster.client("c") as laptop:
+        phone.create_table("carts", resolution=kind, w=1)
+        cart(phone).change({"book": 1}, ttl_seconds=60)
+        cluster.partition("ab", "c")
+        add(phone, "pen")
+        cluster.later(3600 if is_data_dropped else 61)
+        cluster.sleep(30 if is_data_dropped else 0)
+        with pytest.raises(kvorum.QuorumNotMet):
+            add(laptop, "lamp")
+        cluster.heal()
+        assert set(cart(phone).read()) == {"book", "pen"}
+
+
+def test_expired_map_accepts_changes_on_a_lone_node_once_it_is_cleared():
+    with filled(w=1) as (cluster, client):
+        cart = client.maps("map")["k"]
+        cart.change(ttl_seconds=5)
+        cluster.kill("ab")
+        cluster.later(10)
+        cart.clear()
+        assert cart.change({"pen": 1}).partial_read
+        cluster.start("ab")
+        assert cart.read() == {"pen": 1}
 
 
 @pytest.mark.pure
-def test_client_that_does_not_know_the_flag_gets_a_plain_response(monkeypatch):
+def test_client_that_could_not_notice_a_partial_read_is_refused(monkeypatch):
     monkeypatch.setattr("kvorum.client.ops.requests.REPORT_READ", 0)
-    monkeypatch.setattr("kvorum.client.ops.requests.PARTIAL_READ", 0)
     with filled(w=1) as (cluster, client):
         cluster.kill("ab")
-        assert client.table("lww").set("k", b"2").w == 1
+        with pytest.raises(kvorum.QuorumNotMet):
+            client.table("lww").set("k", b"2")
 
 
 def test_unseen_value_survives_and_is_not_reported_as_missing():
     with filled(w=1) as (cluster, client), cluster.client("a") as other:
         cluster.partition("ab", "c")
         other.table("siblings").set("new", b"unseen")
+        other.maps("map")["new"]["pen"] = 1
         with pytest.raises(kvorum.QuorumNotMet):
-            client.table("siblings").touch("new", 600)
+            client.table("map").touch("new", 600)
         assert client.table("siblings").set("new", b"later").partial_read
         cluster.heal()
         assert set(client.table("siblings").get("new", r=3).values) == {b"unseen", b"later"}

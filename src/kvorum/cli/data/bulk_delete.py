@@ -64,6 +64,8 @@ class BulkDelete:
             existing = [key for key in readings if key in found]
             if len(existing) > 1:
                 raise _ambiguity_error(existing)
+            if self._is_partial and len(existing) < len(readings):
+                raise _unseen_error(next(key for key in readings if key not in found))
             if not existing:
                 self._missing.append(readings[0])
 
@@ -173,6 +175,13 @@ class BulkDelete:
                     f"run the command again to delete the others. The first failure: {errors[0]}"
                 )
             out.count(deleted, deleted / len(records))
+
+
+def _unseen_error(key: bytes) -> QuorumNotMet:
+    return QuorumNotMet(
+        f"{NOTHING_DELETED}: too few owners are available to tell whether the key '{shown(key)}' "
+        "exists. To delete the keys that one owner has, add --r 1"
+    )
 
 
 def _ambiguity_error(keys: list[bytes]) -> SettingsInvalid:

@@ -600,6 +600,8 @@ def remove_elements(
             missing = [text for text in texts if typed_bytes(text) not in names]
         else:
             change, missing = _set_removals(found, texts)
+        if _lacks_quorum(client, record.table, found):
+            missing = []  # The elements may be on an owner that has not responded.
     options = put_options(write.w, write.durability, write.sloppy, None)
     stored = client.runtime.run(make_change(record.table, key, sort_key, change, options))
     for text in missing:

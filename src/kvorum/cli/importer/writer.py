@@ -270,8 +270,9 @@ class RowWriter:
         change = b"".join(element.encode_removal() for element in others) + value.data
         if not change:
             return []
-        # The key must not keep its earlier lifetime.
-        ttl = _ttl_of(value) or self._default_ttl_us or (NO_EXPIRY if current.expires_at else 0)
+        # The key must not keep its earlier lifetime, which a partial read may have missed.
+        may_expire = current.expires_at or current.may_miss_acknowledged
+        ttl = _ttl_of(value) or self._default_ttl_us or (NO_EXPIRY if may_expire else 0)
         options = PutOptions(ttl=ttl, content_type=value.content_type.encode())
         change = with_option(change, EXACT_LIFETIME)
         return [make_change(self._table, row.key, row.sort_key, change, options)]

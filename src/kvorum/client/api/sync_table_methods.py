@@ -289,8 +289,7 @@ class TableCalls(AnyTable[V]):
         The tuple is empty if the key has no value. If ``merge`` returns None, the key is deleted.
         Returns the ``Stored`` of the write. The options and errors are as in ``get`` and ``put``.
 
-        In a sloppy table, the read needs only ``w`` nodes if ``r`` are not available. ``merge`` may
-        then get outdated values, and the result has ``partial_read``. Pass ``r`` to prevent that.
+        The read needs ``r`` replicas even if ``w`` is lower, because ``merge`` computes from it.
 
         With ``keep_ttl``, the result expires when the last of the values that were read would have.
         ``ttl_seconds`` then applies only if the key has no value.

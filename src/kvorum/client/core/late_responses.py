@@ -114,11 +114,11 @@ class LateResponses:
         if not put.to_owner and failures.refusal is None:
             return True  # Even the same node would now forward the put to another owner.
         for other in self._routes.candidates(put):
-            if (
-                other is not connection
-                and other.is_healthy(now)
-                and (other not in failures.tried or failures.refusal is None)
-            ):
+            if other is connection:
+                continue
+            if other.is_healthy(now) and (other not in failures.tried or failures.refusal is None):
                 return True
+            if failures.offers.get(other) and other.ready and connection.is_overdue(now):
+                return True  # That node has offered a partial read.
         # The client may have to connect to another region first.
         return len(self._routes.remote_members) > 0 and failures.refusal is None

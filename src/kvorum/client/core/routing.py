@@ -24,6 +24,8 @@ from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partitio
 # After a node has refused a request, the client waits this long before sending that request to the
 # same node again.
 RETRY_AFTER_REFUSAL_US: Final = 50_000
+# How long a refused request waits for connections to other nodes to open.
+FAILOVER_WAIT_US: Final = 500_000
 # How many nodes of remote regions to connect to at once while no local node responds.
 REMOTE_CONNECTS_MAX: Final = 2
 # How many local nodes to connect to at once for a request that every connected node has refused.
@@ -372,6 +374,9 @@ class Routes:
         chosen = self._choose_any(without_quorum, overdue, now)
         request.to_owner = chosen is not None and chosen.member in owners
         return chosen
+
+    def is_owner(self, request: Request[Any], connection: NodeConnection) -> bool:
+        return connection.member in self._owners(request)
 
     def _may_avoid_slow_nodes(self, request: Request[Any]) -> bool:
         """Return whether a request may go to another owner of its key if the first one is slow.

@@ -31,6 +31,7 @@ from kvorum.client.core.node_connection import (
     QUORUM_FAILURE_PENALTY_US,
     NodeConnection,
 )
+from kvorum.client.core.partial_reads import PartialReads
 from kvorum.client.core.pending_requests import LATENCY_FLOOR_US, PendingRequests
 from kvorum.client.core.retry_policy import (
     START_POLL_US,
@@ -42,6 +43,7 @@ from kvorum.client.core.retry_policy import (
     lacks_quorum,
     setback_of,
 )
+from kvorum.client.core.routing import FAILOVER_WAIT_US
 from kvorum.client.core.send_window import SendWindow
 from kvorum.client.core.slow_nodes import BACKLOG_MIN, DELAY_MIN_US, HEDGE_AFTER_US
 from kvorum.client.core.transfers import Transfers
@@ -50,6 +52,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import SENT, UNROUTED, State
 from kvorum.client.ops.requests import (
     FIRST_ATTEMPT_TIMEOUT_US,
+    NO_FAILURES,
     RETRY_ATTEMPT_TIMEOUT_US,
     Get,
     Put,
@@ -80,6 +83,7 @@ from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
     coordinator_of,
     failure_code,
+    offer_of,
     replica_count,
     unpack_failure,
     unpack_request_number,
@@ -91,8 +95,6 @@ from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.retries import Contention, Progress
 from kvorum.wire.put_deadlines import corrected_offset
 
-# How long a refused request waits for connections to other nodes to open.
-FAILOVER_WAIT_US: Final = 500_000
 # Queued and blocked requests are examined at least this often.
 RECHECK_US: Final = 100_000
 # A queued request with this much time left is sent, however slow the recent responses were.
@@ -124,6 +126,7 @@ class ClientSession(PendingRequests):
         self._transfers = Transfers(self.routes.budget)
         self._late = LateResponses(self.routes, self._transfers, self._open, self._note_silence)
         self._policy = RetryPolicy(self.routes, int.from_bytes(client_id[:3], "big"))
+        self._partial_reads = PartialReads(self.routes)
         self.tables = TableNames(self)
         self.updates = TopologyUpdates(self)
 
@@ -269,6 +272,8 @@ class ClientSession(PendingRequests):
             request.failures.tried = []
             request.failures.timed_out = []
             connection = self.routes.choose(request, self.io.now)
+        if request.failures.offered_at and connection and connection.is_overdue(self.io.now):
+            connection = self._partial_reads.choose(request, self.io.now) or connection
         if self.routes.to_open:
             self._open_wanted()
         if connection is None:
@@ -379,6 +384,9 @@ class ClientSession(PendingRequests):
             return
         if isinstance(request, Put):
             self._prepare_attempt(request, connection)
+        request.allows_partial_read = (
+            request.failures is not NO_FAILURES or now < self._partial_reads.active_until
+        ) and self._partial_reads.allows(request, connection, now)
         number = connection.next_number()
         lowest_open = next(iter(self._open_puts), self._last_counter + 1)
         frame = request.frame(number, connection, lowest_open)
@@ -669,6 +677,9 @@ class ClientSession(PendingRequests):
             connection.latency.observe(self.io.now - max(sent_at, request.submitted_at))
             if request.upload_bytes > SMALL_BYTES:
                 connection.upload.forget_rate()
+        elif code == QUORUM_NOT_MET and message is None:
+            self._partial_reads.on_refusal(request, connection, offer_of(payload), self.io.now)
+            self._open_wanted()
         if not is_late:
             connection.on_answered(request, self.io.now)
         if request.state is State.SETTLING:
@@ -704,7 +715,7 @@ class ClientSession(PendingRequests):
             failures.without_quorum.discard(connection)
             return False
         failures.without_quorum.add(connection)
-        if not self._policy.is_refused_by_all(read):
+        if not self._policy.is_refused_by_all(read) or self._partial_reads.best_offers(read, now):
             return False
         if not failures.give_up_at:
             # A node to which this client has no connection yet may have a quorum.
@@ -876,7 +887,8 @@ class ClientSession(PendingRequests):
         """Send a refused request to another node, waiting briefly if a node is still connecting.
 
         Without the wait, a client that has just started would fail the request after a refusal by
-        the one node that happened to connect first.
+        the one node that happened to connect first. If no node is left, the request returns to one
+        that has offered a partial read.
         """
         if isinstance(request, Put) and self._keep_order(request):
             return
@@ -884,9 +896,18 @@ class ClientSession(PendingRequests):
         other = self.routes.choose(request, now)
         if other in request.failures.tried and other not in request.failures.timed_out:
             other = None
+        offers = self._partial_reads.best_offers(request, now)
+        if other is not None and offers and other.is_overdue(now):
+            other = None
         if other is None:
             self.routes.want_untried(request, now)
         self._open_wanted()
+        if other is None and offers:
+            if self._partial_reads.has_alternative(request, now):
+                self._park(request, State.FAILING_OVER, now + RECHECK_US)
+                return
+            self._partial_reads.accept(request, now)
+            other = self._partial_reads.choose(request, now)
         if other is not None:
             if request.failures.tried:
                 self.observer.on_retry(

@@ -98,7 +98,7 @@ class Update(Generic[V]):
         self._put_in_doubt: Put[V] | None = None  # The last put, if its outcome is unknown.
         self._found: Found[V] | None = None  # The versions that the last put replaces.
         self._get = get  # The update's first get request. Later reads are made with copies of it.
-        self.request: Get[V] | Put[V] = get.before_write(options.w)
+        self.request: Get[V] | Put[V] = get
 
     def advance(self, is_in_time: bool = True, has_time_left: bool = True) -> bool:
         """Process the finished ``request`` and prepare the next one. Returns False at the end.

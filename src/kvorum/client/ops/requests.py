@@ -48,6 +48,7 @@ from kvorum.wire.client_frames import (
     DEFAULT,
     FAILURE_HEAD_BYTES,
     FOLLOWS,
+    FULL_READ,
     GET_OK_HEAD_BYTES,
     PARTIAL_READ,
     PUT_OK_HEAD_BYTES,
@@ -56,6 +57,7 @@ from kvorum.wire.client_frames import (
     REPORT_READ,
     RESENT,
     RESOLUTION_SHIFT,
+    TO_REPLACE,
     TOMBSTONE,
     TOUCH,
     WHOLE_RECORD,
@@ -119,9 +121,9 @@ class FailedAttempts:
     """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
-        "doubt_reason", "give_up_at", "late_refusal", "met_starting_node", "numbers",
-        "out_of_order", "refusal", "refused_at", "shed", "timed_out", "tried", "unanswered",
-        "without_quorum",
+        "doubt_reason", "give_up_at", "late_refusal", "met_starting_node", "numbers", "offered_at",
+        "offers", "out_of_order", "refusal", "refused_at", "shed", "timed_out", "tried",
+        "unanswered", "without_quorum",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -143,6 +145,10 @@ class FailedAttempts:
         self.without_quorum: set[NodeConnection] = set()
         # Once these are all connected nodes: the time from which another refusal ends the read.
         self.give_up_at = 0
+        # For each node that lacked a quorum, how many replicas its partial read would have, or 0
+        # if it has offered none (``client/core/partial_reads.py``).
+        self.offers: dict[NodeConnection, int] = {}
+        self.offered_at = 0  # When the first offer arrived.
 
 
 # Shared by all requests without a failed attempt, and never changed.
@@ -157,11 +163,11 @@ class Request(Generic[T]):
     """
 
     __slots__ = (
-        "check_at", "connection", "deadline", "error", "failures", "frame_bytes", "harmless_at",
-        "hedge_delay_us", "in_doubt", "is_write", "met_congestion", "number", "on_done",
-        "partition_key", "repeatable", "result", "sent_at", "sequence", "state", "state_until",
-        "submitted_at", "table", "table_id", "table_retried", "target", "timeout", "to_owner",
-        "upload_bytes", "upload_end", "waits_for_link",
+        "allows_partial_read", "check_at", "connection", "deadline", "error", "failures",
+        "frame_bytes", "harmless_at", "hedge_delay_us", "in_doubt", "is_write", "met_congestion",
+        "number", "on_done", "partition_key", "repeatable", "result", "sent_at", "sequence",
+        "state", "state_until", "submitted_at", "table", "table_id", "table_retried", "target",
+        "timeout", "to_owner", "upload_bytes", "upload_end", "waits_for_link",
     )  # fmt: skip
 
     def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
@@ -197,6 +203,7 @@ class Request(Generic[T]):
         self.upload_bytes = 0
         self.upload_end = 0
         self.to_owner = False
+        self.allows_partial_read = False  # Applies to the current attempt.
         # From this time, the current attempt cannot replace a later write. 0 if that needs no wait.
         self.harmless_at = 0
         self.failures = NO_FAILURES  # To change it, use ``own_failures``.
@@ -257,6 +264,12 @@ class Request(Generic[T]):
     def is_pinned(self) -> bool:
         """Whether a node may have executed the request, so that no other node may be tried."""
         return self.in_doubt and not self.repeatable
+
+    def demands_full_read(self, connection: NodeConnection) -> bool:
+        """Return whether the node of the current attempt should only offer a partial read."""
+        # Compatibility with 0.7.0: it makes no offers, and would take ``FULL_READ`` for a retry.
+        welcome = connection.welcome
+        return not self.allows_partial_read and welcome is not None and welcome.offers_partial_reads
 
     def is_only_with(self, connection: NodeConnection) -> bool:
         """Return whether this is a read that only ``connection`` can still answer.
@@ -322,22 +335,28 @@ class Get(Request[Found[V]]):
     def before_write(self, w: int) -> Get[V]:
         """Let this get need no more nodes than the write that follows it, and return the get.
 
+        The result may then miss values. The caller may use it only to select what the write
+        replaces, and must not compute a value from it or conclude that something is absent.
+
         ``w`` is 0 for the table's setting. An explicit ``r`` remains a requirement.
         """
-        flags = BEFORE_WRITE | w << WRITE_QUORUM_SHIFT
+        flags = TO_REPLACE | w << WRITE_QUORUM_SHIFT
         if not self.r and flags <= 0xFF:
             self.flags = flags
         return self
 
     def clone(self) -> Get[V]:
-        """Return a new request that reads the same record again, with the full quorum."""
+        """Return a new request that reads the same record again."""
         return Get(self.table, self.partition_key, self.sort_key, self.r, self.sloppy, self.codec)
 
     @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
+        flags = self.flags
+        if flags and not self.demands_full_read(connection):
+            flags |= BEFORE_WRITE
         return get_frame(
             number,
-            self.flags,
+            flags,
             self.table_id,
             self.partition_key,
             self.sort_key,
@@ -484,6 +503,8 @@ class Put(Request[Stored[V]]):
                 first_sent = max(0, min(first_sent, self.expiry - lifetime_of(lifetime)))
         # A leader logs the conflict of a resent put, so that later writes can follow the put.
         retry_flags = RESENT if is_resend or self.failures.out_of_order else 0
+        if flags & REPORT_READ and not self.is_idempotent and self.demands_full_read(connection):
+            retry_flags |= FULL_READ
         earlier = self.earlier
         if earlier is not None and not self.is_concurrent and earlier.counter < self.counter:
             retry_flags |= FOLLOWS

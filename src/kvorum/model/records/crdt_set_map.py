@@ -31,6 +31,7 @@ from kvorum.model.records.merge import (
     EXPIRY_AT,
     PUT_ID_AT,
     dot_set_of,
+    lacks_data,
     merge,
     with_expiry,
 )
@@ -209,6 +210,13 @@ def apply_element_change(
     position = bisect(values, dot)
     values[position:position] = new
     return assemble(0, *seen.encode(), values), last
+
+
+def has_expired_elements(record: bytes, wall: int) -> bool:
+    """Return whether a change would discard elements of a record because they have expired."""
+    if not record or not record_flags(record, 0) & EXPIRES:
+        return False
+    return lacks_data(record, 0) or not is_live(record, 0, wall)
 
 
 def _extended(record: bytes, expiry: int, wall: int) -> int:

@@ -49,6 +49,10 @@ class PeerFeatures:
         """Return whether a member is known not to accept the short ids of HTTP change feeds."""
         return member in self._welcomes and not self._welcomes[member].relative_event_ids
 
+    def offers_partial_reads(self, member: int) -> bool:
+        """Return whether a member is known to understand the flag ``FULL_READ`` of a put."""
+        return member in self._welcomes and self._welcomes[member].offers_partial_reads
+
     def lacks_option(self, member: int, name: str) -> bool:
         """Return whether a member is known not to enforce an extra table option."""
         return member in self._welcomes and name not in self._welcomes[member].table_options

@@ -20,8 +20,11 @@ Not every response counts toward ``r``:
   (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue. The
   exception is a region of two machines, because each of them has every write.
 
-A read that prepares a write to a sloppy table must not need more nodes than the write. If ``w`` is
-below ``r`` and the read would be refused, it lowers its quorum instead, at most down to ``w``.
+A read that only finds the versions that a write to a sloppy table replaces needs no more nodes than
+that write. If ``w`` is below ``r`` and the read would be refused, it lowers its quorum instead, at
+most down to ``w``. Such a *partial read* may only make the write replace less. It must never supply
+a value to compute from, or decide that something is absent or has expired. A client that can still
+try other nodes gets a refusal that offers the partial read (``client/core/partial_reads.py``).
 
 This module does not know what is being read. Subclasses of ``QuorumRead`` send the requests, merge
 the responses and build the result: ``get.py`` for one key, and ``features/ranges/range_read.py``
@@ -69,6 +72,7 @@ RESPONSE_FLAGS[Resolution.LWW] = ANSWER_LWW
 RESPONSE_FLAGS[Resolution.ATOMIC] = Resolution.ATOMIC << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.SET] = Resolution.SET << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.MAP] = Resolution.MAP << RESOLUTION_SHIFT
+TOO_FEW_OWNERS: Final = "too few of the key's owners are available"
 NO_COMPLETE_REPLICA: Final = (
     "this region has no complete replica of the key yet, and no other region could provide one"
 )
@@ -475,7 +479,7 @@ class QuorumRead(ReplyHandler):
             self._wait_for_unready()
             return
         if not may_lower:
-            self.refuse("too few of the key's owners are available")
+            self.refuse(TOO_FEW_OWNERS)
             return
         self.r -= 1
         if self.is_quorum(self.counted):
@@ -648,6 +652,10 @@ class QuorumRead(ReplyHandler):
         if self.catching_up and not self.is_quorum(responders):
             responders |= self.catching_up
         return self.replicas.encoded_ids(responders)
+
+    def offer_text(self) -> str:
+        """Return the error text for a partial read that the client has not accepted yet."""
+        return f"{TOO_FEW_OWNERS} ({self.r} of r={self.requested_r} responded)"
 
     def refusal_text(self, why: str) -> str:
         """Return the error text for a read that has not reached its quorum."""

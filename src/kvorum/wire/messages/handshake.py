@@ -140,6 +140,7 @@ class Welcome(Message, tag=2):
     timed_terms: bool = False  # The node can lead in timed Raft terms (``raft/terms.py``).
     # The node's HTTP API accepts them (``api/rest/event_ids.py``).
     relative_event_ids: bool = False
+    offers_partial_reads: bool = False  # The node understands the flag ``FULL_READ`` of a put.
 
 
 class Reject(Message, tag=3):

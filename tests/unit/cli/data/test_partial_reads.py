@@ -9,7 +9,7 @@ from tests.unit.cli.data.test_bulk_delete import Table, feed
     ("resolution", "command"),
     [
         ("siblings", "put kept 2"),
-        ("siblings", "touch kept --ttl 60"),
+        ("map", "touch kept --ttl 60"),
         ("siblings", "delete kept"),
         ("lww", "delete unseen"),
         ("lww", "delete --prefix tmp --yes"),
@@ -30,3 +30,23 @@ def test_command_with_w_1_needs_one_node(terminal, cluster, monkeypatch, resolut
     assert run("") == run("--w 1 --strict") == 1
     assert run("--w 1 --json") == 0, terminal.stderr
     assert terminal.document()["partial_read"] is True
+
+
+@pytest.mark.parametrize("lines", [b"kept\nunseen\n", b"unseen\n"])
+def test_partial_read_does_not_take_a_listed_key_for_missing(terminal, cluster, monkeypatch, lines):
+    table = Table(terminal, "lww")
+    cluster.sleep(1)
+    cluster.kill("bc")
+    feed(monkeypatch, lines)
+    assert table.run("delete", "--stdin", "--yes", "--w", "1") == 1
+    assert "'unseen'" in terminal.stderr
+    assert table.run("get", "kept", "--r", "1") == 0
+
+
+@pytest.mark.parametrize("resolution", ["map", "set"])
+def test_partial_read_does_not_report_an_element_as_missing(terminal, cluster, resolution):
+    table = Table(terminal, resolution)
+    cluster.sleep(1)
+    cluster.kill("bc")
+    assert table.run("delete", "kept", "unseen", "--w", "1", "--json") == 0
+    assert terminal.document()["missing"] == []

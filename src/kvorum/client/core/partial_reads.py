@@ -1,0 +1,94 @@
+"""Decides when a write may go ahead with a partial read, which is its last resort.
+
+If ``w`` is below ``r``, a node can serve a write although it reaches too few replicas for the read
+before it (``protocol/requests/quorum_read.py``). But the node may merely be cut off from the
+others, and then no reader sees the write until the network has healed.
+
+A request therefore first demands a full read. A node that could serve it with a partial read
+refuses, and *offers* one, stating how many replicas it reaches. The request returns to the best
+offer once no other node of the client's region is left to try.
+
+Asking every node for every write would slow down a long outage, so the result holds for a table
+for as long as routing remembers that a node lacks a quorum.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeConnection
+from kvorum.client.core.routing import FAILOVER_WAIT_US, Routes
+from kvorum.client.ops.requests import Request
+
+
+class PartialReads:
+    """One session's decisions about partial reads."""
+
+    def __init__(self, routes: Routes) -> None:
+        self._routes = routes
+        # By table id: the nodes with the best offers, and until when writes may use them at once.
+        self._accepted: dict[bytes, tuple[list[NodeConnection], int]] = {}
+        self.active_until = 0  # After this time, no offer is remembered.
+
+    def on_refusal(
+        self, request: Request[Any], connection: NodeConnection, offer: int, now: int
+    ) -> None:
+        """Record that a node lacks a quorum. ``offer`` is 0 if a partial read would not help."""
+        failures = request.own_failures()
+        failures.offers[connection] = offer
+        if offer and not failures.offered_at:
+            failures.offered_at = now
+            self._routes.want_untried(request, now)
+
+    def allows(self, request: Request[Any], connection: NodeConnection, now: int) -> bool:
+        """Return whether the attempt that is being sent may have a partial read."""
+        if request.is_pinned:
+            return True  # No other node may be tried.
+        accepted = self._accepted.get(request.table_id)
+        if accepted is not None and now < accepted[1] and connection in accepted[0]:
+            return True
+        if connection not in self.best_offers(request, now) or self.has_alternative(request, now):
+            return False
+        self.accept(request, now)
+        return True
+
+    def best_offers(self, request: Request[Any], now: int) -> list[NodeConnection]:
+        """Return the responsive nodes that have offered to read the most replicas."""
+        offers = {
+            connection: offer
+            for connection, offer in request.failures.offers.items()
+            if offer and connection.ready and not _is_silent(connection, now)
+        }
+        most = max(offers.values(), default=0)
+        return [connection for connection, offer in offers.items() if offer == most]
+
+    def choose(self, request: Request[Any], now: int) -> NodeConnection | None:
+        """Route a request to a node with the best offer, if there is one."""
+        for connection in self.best_offers(request, now):
+            request.to_owner = self._routes.is_owner(request, connection)
+            return connection
+        return None
+
+    def has_alternative(self, request: Request[Any], now: int) -> bool:
+        """Return whether a node that has not refused the request may yet serve it in time."""
+        routes, failures = self._routes, request.failures
+        if now - failures.offered_at >= request.deadline - now:
+            return False  # Keep half of the time for the partial read.
+        for other in routes.candidates(request):
+            has_refused = other in failures.offers or (
+                other in failures.tried and other not in failures.timed_out
+            )
+            is_usable = other.ready and not (other.is_fenced or _is_silent(other, now))
+            if is_usable and not has_refused and other.member not in routes.remote_members:
+                return True
+        return now < failures.offered_at + FAILOVER_WAIT_US and routes.may_be_reached(request)
+
+    def accept(self, request: Request[Any], now: int) -> None:
+        """Let the writes of the request's table use its best offers."""
+        self.active_until = now + QUORUM_FAILURE_PENALTY_US
+        self._accepted[request.table_id] = self.best_offers(request, now), self.active_until
+
+
+def _is_silent(connection: NodeConnection, now: int) -> bool:
+    """Return whether a node is unreachable, as opposed to distant or briefly stalled."""
+    return 0 < (connection.silent_since or connection.awaiting_since) < now - FAILOVER_WAIT_US
