@@ -19,10 +19,12 @@ CONSUMER: Final = (Role.SOME_LEADER, Quorum(2, sloppy=False), WRITE._replace(mov
 Action = Callable[[Any, str], object]  # The arguments are a table and its key.
 
 
-def on(table: str, name: str, need: Need, action: Action) -> Call:
+def on(table: str, name: str, need: Need, action: Action, computes: bool = False) -> Call:
+    """``computes`` says that a write uses the value that it has read, so it needs a full read."""
     if table == "lww" and isinstance(need, Quorum):
         need = need._replace(moves=True)
-    return Call(f"{table} {name}", (need,), lambda app: action(app.open(table), app.keys[table]))
+    needs = (READ, need) if computes else (need,)
+    return Call(f"{table} {name}", needs, lambda app: action(app.open(table), app.keys[table]))
 
 
 def get(**options: Any) -> Action:
@@ -129,7 +131,7 @@ CALLS: Final = (
     on("siblings", "set", WRITE, replace()),
     on("siblings", "set w=1", WRITE_ONE, replace(w=1)),
     on("siblings", "update", WRITE, update()),
-    on("siblings", "update w=1", WRITE_ONE, update(w=1)),
+    on("siblings", "update w=1", WRITE_ONE, update(w=1), computes=True),
     on("siblings", "delete w=1", WRITE_ONE, lambda table, key: table.delete(key, w=1)),
     on("r3-w1", "set", WRITE_ONE, replace()),
     on("lww", "get_many", READ, lambda table, key: expect(table.get_many([key])[0].value, VALUE)),
@@ -137,7 +139,7 @@ CALLS: Final = (
     on("lww", "set", WRITE, replace()),
     on("lww", "set_many w=1", WRITE_ONE, lambda table, key: table.set_many({key: NEW}, w=1)),
     on("lww", "delete_many", WRITE, lambda table, key: table.delete_many([key])),
-    on("lww", "touch w=1", WRITE_ONE, lambda table, key: table.touch(key, 600, w=1)),
+    on("lww", "touch w=1", WRITE_ONE, lambda table, key: table.touch(key, 600, w=1), computes=True),
     on("lww", "wait", READ, lambda table, key: expect(table.wait(key, None, 5).value, VALUE)),
     on("lww", "range", READ, read_range),
     on("lww", "keys", LISTING, listing("keys")),

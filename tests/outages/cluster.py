@@ -28,7 +28,7 @@ class DynamoDBError(Exception):
     """An error response of the DynamoDB API. The arguments are its type and its message."""
 
 
-def _plan(shape: Shape) -> Plan:
+def _plan(shape: Shape, default: Plan) -> Plan:
     plan = Plan(
         seed=1,
         members=len(shape.nodes),
@@ -41,6 +41,8 @@ def _plan(shape: Shape) -> Plan:
         dynamodb=True,
         users=int(shape.has_users),
     )
+    if getattr(default, "table_layout", False):  # Earlier releases have the ring layout.
+        plan.table_layout = True
     if len(shape.machines) < len(shape.nodes):
         numbered = list(enumerate(shape.machines, 1))
         plan.servers = tuple(number for number, nodes in numbered for _ in nodes)
@@ -56,11 +58,12 @@ class OutageCluster(Cluster):
     def __init__(self, shape: Shape) -> None:
         super().__init__()
         self.shape = shape
-        self._world = World(_plan(shape), Trace(), is_judged=False)
+        self._world = World(_plan(shape, self._world.plan), Trace(), is_judged=False)
         self.scheduler = ThreadScheduler(self._world.schedule)
         for node in shape.never_started:
             self._machine(node).should_run = False
         self.beside = "a"
+        self._reaches_all = False
         self.login = OWNER, key_of(SECRET, OWNER, 0)  # For new clients, if the cluster has users.
         self._key_partition = next(
             number
@@ -74,11 +77,11 @@ class OutageCluster(Cluster):
 
     # Clients.
 
-    def connect(self) -> Client:
+    def connect(self, beside: str = "") -> Client:
         """Return a client that has the addresses of its region's nodes, with its own node first."""
-        secondary = self.shape.secondary_region
-        near = [one for one in self.shape.nodes if (one in secondary) == (self.beside in secondary)]
-        near.sort(key=lambda node: node != self.beside)
+        secondary, beside = self.shape.secondary_region, beside or self.beside
+        near = [one for one in self.shape.nodes if (one in secondary) == (beside in secondary)]
+        near.sort(key=lambda node: node != beside)
         return SimulatedClient(self, [self.address(node) for node in near])
 
     def join(self, addresses: list[Address], *options: Any) -> SimulatedIoAdapter:
@@ -139,6 +142,7 @@ class OutageCluster(Cluster):
 
     def inject(self, situation: Situation) -> None:
         """Cause the faults, and return at the moment at which the calls begin."""
+        self._reaches_all = situation.reaches_all
         if situation.dead:
             self.kill(situation.dead, at_once=True)
         if situation.frozen:
@@ -155,3 +159,18 @@ class OutageCluster(Cluster):
         self.sleep(0.001 if situation.sudden else NOTICE_SECONDS)
         for node in situation.dead if situation.short else "":
             self._world.schedule.after(SHORT_OUTAGE_SECONDS * SECOND, self._machine(node).start)
+
+    def repair(self) -> None:
+        """End the faults, and return when the replicas are equal."""
+        self.heal(at_once=True)
+        for node in self.shape.never_started:
+            self._machine(node).should_run = True
+        self.start(self.shape.nodes)
+
+    def _update_network(self) -> None:
+        """With ``reaches_all``, leave the application's clients out of a network partition."""
+        clients, own = self._client_members, self._machine(self.beside).member
+        if self._reaches_all:
+            self._client_members = {host: node for host, node in clients.items() if node != own}
+        super()._update_network()
+        self._client_members = clients

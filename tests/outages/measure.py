@@ -13,10 +13,10 @@ from itertools import groupby
 from typing import Final, NamedTuple, TypeVar
 
 import kvorum
-from tests.outages import calls, dynamodb_calls
+from tests.outages import calls, dynamodb_calls, read_back
 from tests.outages.application import Application, Call, WrongResult
 from tests.outages.cluster import NOTICE_SECONDS, DynamoDBError, OutageCluster
-from tests.outages.rule import OK, WARNED, Placement, Result, Role, Rule
+from tests.outages.rule import OK, STALE, WARNED, Loss, Placement, Result, Role, Rule
 from tests.outages.situations import SITUATIONS, Shape, Situation
 
 CALLS: Final = (*calls.CALLS, *dynamodb_calls.CALLS)
@@ -29,8 +29,8 @@ class Cell(NamedTuple):
     objection: str  # Empty if the rule accepts the result.
 
 
-def cell_name(situation: Situation, call: Call) -> str:
-    return f"{situation.name}: {call.name}"
+def cell_name(situation: Situation, row: str) -> str:
+    return f"{situation.name}: {row}"
 
 
 def calls_of(shape: Shape) -> list[Call]:
@@ -39,6 +39,10 @@ def calls_of(shape: Shape) -> list[Call]:
         return [call for call in CALLS if Role.METADATA in call.needs]
     unprepared = ("SearchVectors",) if shape.never_started else ()
     return [call for call in CALLS if not call.needs_users and call.name not in unprepared]
+
+
+def rows_of(shape: Shape) -> list[str]:
+    return [call.name for call in calls_of(shape)] + [read_back.NAME] * (not shape.has_users)
 
 
 def prepare(cluster: OutageCluster) -> tuple[Application, Placement]:
@@ -51,7 +55,7 @@ def prepare(cluster: OutageCluster) -> tuple[Application, Placement]:
 def measure(pattern: str) -> Iterator[Cell]:
     """Yield the cells whose names match a regular expression."""
     selected = {
-        one: [call for call in calls_of(one.shape) if re.search(pattern, cell_name(one, call))]
+        one: [row for row in rows_of(one.shape) if re.search(pattern, cell_name(one, row))]
         for one in SITUATIONS
     }
     for shape, situations in groupby(filter(selected.get, selected), lambda one: one.shape):
@@ -59,17 +63,39 @@ def measure(pattern: str) -> Iterator[Cell]:
             app, placement = prepare(cluster)
             app.client.close()
             for situation in situations:
-                rule, chosen = Rule(situation, placement), selected[situation]
-                results = in_copy(partial(_run_situation, app, situation, chosen))
-                for call, result in zip(chosen, results, strict=True):
-                    objection = rule.objection(call.needs, call.waits, result)
-                    yield Cell(cell_name(situation, call), result, objection)
+                rule = Rule(situation, placement)
+                yield from _measure_situation(app, situation, rule, selected[situation])
 
 
-def _run_situation(app: Application, situation: Situation, chosen: list[Call]) -> list[Result]:
+def _measure_situation(
+    app: Application, situation: Situation, rule: Rule, rows: list[str]
+) -> Iterator[Cell]:
+    if chosen := [call for call in CALLS if call.name in rows]:
+        results = in_copy(partial(_run_situation, app, situation, chosen))
+        for call, result in zip(chosen, results, strict=True):
+            objection = rule.objection(call.needs, call.waits, result)
+            yield Cell(cell_name(situation, call.name), result, objection)
+    if read_back.NAME in rows:
+        losses = in_copy(partial(_read_back, app, situation))
+        result = Result(STALE if losses else OK, 0, "; ".join(loss.text for loss in losses))
+        yield Cell(cell_name(situation, read_back.NAME), result, rule.objection_to_losses(losses))
+
+
+def _enter(app: Application, situation: Situation) -> None:
     gc.disable()  # A collection would make each copy duplicate the whole heap.
     logging.disable()
     app.cluster.beside = situation.beside
+
+
+def _read_back(app: Application, situation: Situation) -> list[Loss]:
+    _enter(app, situation)
+    losses = read_back.ReadBack(app, situation).run()
+    assert not app.cluster.failures, (situation.name, app.cluster.failures)
+    return losses
+
+
+def _run_situation(app: Application, situation: Situation, chosen: list[Call]) -> list[Result]:
+    _enter(app, situation)
     if situation.old_client:
         app.connect()
         app.use_all_tables()
@@ -92,7 +118,7 @@ def _run_call(app: Application, situation: Situation, call: Call) -> Result:
             outcome, text = type(error).__name__, str(error)
     if warned and outcome in (OK, WrongResult.__name__):
         outcome, text = WARNED, str(warned[0].message)
-    assert not cluster.failures, (cell_name(situation, call), cluster.failures)
+    assert not cluster.failures, (cell_name(situation, call.name), cluster.failures)
     return Result(outcome, (cluster.now - began) / 1e6, cluster.with_node_names(text))
 
 

@@ -81,6 +81,21 @@ class Result(NamedTuple):
     text: str = ""
 
 
+class Cause(Enum):
+    """What could explain a loss."""
+
+    NOTHING = auto()
+    UNSEEN = auto()  # A value has survived, because the write that replaces it has not seen it.
+    STALE_READ = auto()  # A write has acted on a read that missed an earlier write.
+
+
+class Loss(NamedTuple):
+    """A difference between the data after a fault and the writes that were acknowledged."""
+
+    text: str
+    cause: Cause
+
+
 def _available(surely: object, possibly: object = False) -> Available:
     return Available.YES if surely else Available.MAYBE if possibly else Available.NO
 
@@ -92,6 +107,7 @@ class Rule:
         nodes, secondary = set(situation.shape.nodes), set(situation.shape.secondary_region)
         cut_off = set(situation.cut_off)
         side = cut_off if situation.beside in cut_off else nodes - cut_off
+        # If the client reaches both sides, these are the nodes of the side that has the majority.
         self._reachable = side - set(situation.dead + situation.frozen)
         self._with_data = self._reachable - set(situation.new_disk)
         self._primary = nodes - secondary
@@ -208,6 +224,32 @@ class Rule:
         if result.seconds >= 0.9 * TIMEOUT_SECONDS and not (may_wait or self._awaits_votes):
             return "retries until the timeout, although that cannot help"
         return ""
+
+    def objection_to_losses(self, losses: Iterable[Loss]) -> str:
+        """Return the losses that the manual does not allow, or "" if there are none."""
+        is_allowed = {
+            Cause.NOTHING: False,
+            Cause.UNSEEN: self.misses_earlier_writes,
+            Cause.STALE_READ: self._may_read_stale,
+        }
+        forbidden = [loss.text for loss in losses if not is_allowed[loss.cause]]
+        return f"shows that {'; '.join(forbidden)}" if forbidden else ""
+
+    @property
+    def _may_read_stale(self) -> bool:
+        """Whether a read with the default quorum can succeed, and miss an acknowledged write.
+
+        That needs fallback nodes in the read or in the write, or two regions. A partial read is no
+        such excuse.
+        """
+        key, situation = self._placement.key, self._situation
+        if not self._has_quorum(Quorum(2), key):
+            return False
+        has_fallbacks = bool(key.fallbacks) and not situation.reaches_all
+        lacks_owners = len(set(key.owners) & self._with_data) < 2
+        return lacks_owners or bool(
+            situation.cut_off and (has_fallbacks or situation.shape.secondary_region)
+        )
 
     def _waits_for_silent_node(self, needs: tuple[Need, ...]) -> bool:
         """Return whether a write that must not move went to a node that had just become silent."""

@@ -31,6 +31,7 @@ class Situation:
     dead: str = ""
     frozen: str = ""
     cut_off: str = ""  # These nodes reach each other, but no others.
+    reaches_all: bool = False  # Whether the client also reaches the nodes on the other side.
     # These nodes start again after the faults above, with their old disks or with empty ones.
     restarted: str = ""
     new_disk: str = ""
@@ -83,6 +84,16 @@ SITUATIONS: Final = (
     Situation(THREE, "own node cut off", "c", cut_off="c"),
     Situation(THREE, "own node just cut off", "c", cut_off="c", old_client=True, sudden=True),
     Situation(THREE, "own node cut off, on a new disk", "c", cut_off="c", new_disk="c"),
+    Situation(THREE, "one cut off only from its peers", "c", cut_off="a", reaches_all=True),
+    Situation(
+        THREE,
+        "one just cut off only from its peers",
+        "c",
+        cut_off="a",
+        reaches_all=True,
+        old_client=True,
+        sudden=True,
+    ),
     Situation(NEW, "one never started", "a", dead="c"),
     Situation(SECURE, "one dead, one on a new disk", "b", dead="a", new_disk="b"),
     Situation(SECURE, "own node cut off, restarted", "c", cut_off="c", restarted="c"),
@@ -92,12 +103,16 @@ SITUATIONS: Final = (
     Situation(SIX, "two voters dead", "f", dead="ab"),
     Situation(SIX, "cut off with two owners", "d", cut_off="de"),
     Situation(SIX, "cut off with an owner and a fallback", "f", cut_off="ef", old_client=True),
+    Situation(SIX, "cut off with a fallback", "f", cut_off="f"),
     Situation(TWO_MACHINES, "first dead", "c", dead="ab"),
     Situation(TWO_MACHINES, "second dead", "a", dead="cd", old_client=True),
     Situation(THREE_MACHINES, "one dead", "f", dead="ab"),
     Situation(THREE_MACHINES, "one just frozen", "f", frozen="ab", old_client=True, sudden=True),
     Situation(THREE_MACHINES, "one on new disks", "a", new_disk="ab"),
     Situation(THREE_MACHINES, "own machine cut off", "f", cut_off="ef"),
+    Situation(
+        THREE_MACHINES, "one cut off only from its peers", "f", cut_off="ab", reaches_all=True
+    ),
     Situation(REGIONS, "cut off in the primary", "a", cut_off="abc"),
     Situation(REGIONS, "cut off in the secondary", "d", cut_off="def"),
     Situation(REGIONS, "secondary dead", "a", dead="def", old_client=True),

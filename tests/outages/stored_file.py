@@ -6,7 +6,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from tests.outages.measure import calls_of, cell_name
+from tests.outages.measure import cell_name, rows_of
 from tests.outages.rule import OK, STALE, WARNED, Result
 from tests.outages.situations import SITUATIONS
 
@@ -55,9 +55,9 @@ def render(symbols: Mapping[str, str]) -> str:
         columns = dict(enumerate(group, 1))
         lines += [f"[{number}] {one.name}" for number, one in columns.items()]
         lines.append(_line("", list(map(str, columns))))
-        for call in calls_of(shape):
-            cells = [symbols.get(cell_name(one, call), "?") for one in columns.values()]
-            lines.append(_line(call.name, cells))
+        for row in rows_of(shape):
+            cells = [symbols.get(cell_name(one, row), "?") for one in columns.values()]
+            lines.append(_line(row, cells))
         lines.append("")
     return "\n".join(lines)
 

@@ -1,4 +1,4 @@
-"""The table of outages notices faults that cost availability, both by its rule and by its file."""
+"""The table of outages notices faults that cost availability or data, by its rule and its file."""
 
 import inspect
 import re
@@ -9,10 +9,14 @@ import pytest
 from kvorum.client.core.session import ClientSession
 from kvorum.client.follow.worker import Worker
 from kvorum.client.locks.lease import Lease
+from kvorum.client.ops.multi_request import Update
+from kvorum.client.ops.requests import Request
 from kvorum.protocol.requests.forward import Forwarder
+from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from tests.outages.__main__ import main
+from tests.outages.read_back import NAME as READ_BACK
 
 pytestmark = [pytest.mark.pure, pytest.mark.long]
 
@@ -21,6 +25,22 @@ MISTAKES = {
     "a write with w=1 needs a read quorum": (
         "3 nodes, two dead: map-w1 update",
         (QuorumRead, "_on_shortage", "if not may_lower:", "if True:"),
+    ),
+    "update computes from a partial read": (
+        f"6 nodes, cut off with a fallback: {READ_BACK}",
+        (Update, "__init__", "Put[V] = get", "Put[V] = get.before_write(options.w)"),
+    ),
+    "a cut-off node takes a write that the majority could serve": (
+        f"3 nodes, one cut off only from its peers: {READ_BACK}",
+        (Request, "demands_full_read", "not self.allows_partial_read", "False"),
+    ),
+    "a partial read decides that a map has expired": (
+        f"3 nodes, own node cut off: {READ_BACK}",
+        (PutCoordinator, "_check_partial_read", "if changes_elements and", "if False and"),
+    ),
+    "touch writes the value of a partial read": (
+        f"3 nodes, own node cut off: {READ_BACK}",
+        (PutCoordinator, "_read", "put.is_touch and", "False and"),
     ),
     "a read needs both of two machines": (
         "2 machines, first dead: siblings get",
