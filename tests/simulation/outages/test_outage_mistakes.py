@@ -30,8 +30,8 @@ MISTAKES = {
         f"6 nodes, cut off with a fallback: {READ_BACK}",
         (Update, "__init__", "Put[V] = get", "Put[V] = get.before_write(options.w)"),
     ),
-    "a cut-off node takes a write that the majority could serve": (
-        f"3 nodes, one cut off only from its peers: {READ_BACK}",
+    "a cut-off node takes the majority's writes": (
+        f"3 nodes, one cut off only.*: {READ_BACK}",
         (Request, "demands_full_read", "not self.allows_partial_read", "False"),
     ),
     "a partial read decides that a map has expired": (

@@ -6,10 +6,15 @@ import pytest
 
 import kvorum
 from kvorum.client.ops.requests import make_get
-from kvorum.protocol.requests.admission import Requests
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.testing import Cluster
-from kvorum.wire.client_frames import BEFORE_WRITE, FULL_READ, RETRY_FLAGS_OFFSET, TO_REPLACE
+from kvorum.wire.client_frames import (
+    BEFORE_WRITE,
+    FLAGS_OFFSET,
+    FORWARDED,
+    FULL_READ,
+    RETRY_FLAGS_OFFSET,
+)
 
 KEYS = [f"key {number}" for number in range(12)]
 
@@ -104,34 +109,36 @@ def test_update_of_a_0_7_0_client_gets_no_partial_read_that_would_lose_a_value(
 
 
 @pytest.mark.pure
-def test_older_nodes_never_get_the_flag_that_they_would_take_for_a_retry(monkeypatch):
-    flags, begin, on_get = [], PutCoordinator.begin, Requests.on_get
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("sender", ["client", "node"])
+def test_older_node_never_gets_the_flag_that_it_would_take_for_a_retry(
+    monkeypatch, sender, is_older
+):
+    has_flag, begin = set(), PutCoordinator.begin
 
-    def note_put(put, payload):
-        flags.append((put.requests.core.name, payload[RETRY_FLAGS_OFFSET] & FULL_READ != 0))
+    def note(put, payload):
+        if bool(payload[FLAGS_OFFSET] & FORWARDED) == (sender == "node"):
+            has_flag.add(payload[RETRY_FLAGS_OFFSET] & FULL_READ != 0)
         begin(put, payload)
 
-    def note_get(requests, client, payload):
-        flags.append((requests.core.name, payload[1] & (TO_REPLACE | BEFORE_WRITE) == TO_REPLACE))
-        on_get(requests, client, payload)
+    monkeypatch.setattr(PutCoordinator, "begin", note)
+    with (
+        with_table("lww", nodes=6) as (cluster, _),
+        kvorum.connect(cluster.address("a"), only_given=True) as client,
+    ):
+        welcomes = node_of(cluster, "a").peer_features._welcomes.values()
+        if sender == "client":
+            welcomes = [client.runtime.session().routes.given[0].welcome]
+        for welcome in welcomes:
+            welcome.offers_partial_reads = not is_older
+        client.table("t").set_many(dict.fromkeys(KEYS, b"1"))
+    assert has_flag == {not is_older}
 
-    monkeypatch.setattr(PutCoordinator, "begin", note_put)
-    monkeypatch.setattr(Requests, "on_get", note_get)
-    with with_table("lww", nodes=4) as (cluster, client):
-        client.table("t").get_many(KEYS)
-        older = cluster._machine("a").member
-        welcomes = [node_of(cluster, name).peer_features._welcomes[older] for name in "bcd"]
-        connections = client.runtime.session().routes.connections
-        for welcome in welcomes + [one.welcome for one in connections if one.member == older]:
-            welcome.offers_partial_reads = False
-        flags.clear()
-        for key in KEYS:
-            client.table("t").set(key, b"1")
-            client.runtime.run(make_get("t", key, b"", None, None).before_write(0))
-        assert set(flags) == {("a", False), ("b", True), ("c", True), ("d", True)}
-        flags.clear()
-        for name in "bcd":
-            with kvorum.connect(cluster.address(name), only_given=True) as forwarding:
-                forwarding.table("t").set_many(dict.fromkeys(KEYS, b"2"))
-        assert ("a", False) in flags
-        assert ("a", True) not in flags
+
+def test_get_lets_a_node_without_offers_make_its_partial_read_at_once():
+    with with_table("siblings") as (cluster, client):
+        cluster.kill("ab")
+        client.runtime.session().routes.given[0].welcome.offers_partial_reads = False
+        get = make_get("t", "k", b"", None, None).before_write(0)
+        assert client.runtime.run(get).may_miss_acknowledged
+        assert (total(cluster, "gets_refused"), total(cluster, "partial_writes")) == (0, 1)

@@ -19,7 +19,7 @@ from tests.support.fakes.recording import WALL, OneNode
 # Counters that do not measure repair work: requests, connections, membership and their errors.
 NOT_WORK = {
     "puts", "gets", "puts_ok", "puts_refused", "puts_unknown", "gets_ok", "gets_refused",
-    "gets_that_may_miss", "range_pages", "range_pages_refused",
+    "gets_that_may_miss", "partial_writes", "range_pages", "range_pages_refused",
     "forwarded", "forwarded_again", "retries_known", "retries_found",
     "retries_expired", "topologies_followed",
     "siblings_seen",
