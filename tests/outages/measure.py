@@ -77,8 +77,10 @@ def _measure_situation(
             yield Cell(cell_name(situation, call.name), result, objection)
     if read_back.NAME in rows:
         losses = in_copy(partial(_read_back, app, situation))
-        result = Result(STALE if losses else OK, 0, "; ".join(loss.text for loss in losses))
-        yield Cell(cell_name(situation, read_back.NAME), result, rule.objection_to_losses(losses))
+        objection = rule.objection_to_losses(losses)
+        outcome = "LostData" if objection else STALE if losses else OK
+        result = Result(outcome, 0, "; ".join(loss.text for loss in losses))
+        yield Cell(cell_name(situation, read_back.NAME), result, objection)
 
 
 def _enter(app: Application, situation: Situation) -> None:

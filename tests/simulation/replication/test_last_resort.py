@@ -126,6 +126,7 @@ def test_older_node_never_gets_the_flag_that_it_would_take_for_a_retry(
         with_table("lww", nodes=6) as (cluster, _),
         kvorum.connect(cluster.address("a"), only_given=True) as client,
     ):
+        client.table("t").get_many(KEYS)  # This opens the connections for forwarding.
         welcomes = node_of(cluster, "a").peer_features._welcomes.values()
         if sender == "client":
             welcomes = [client.runtime.session().routes.given[0].welcome]
