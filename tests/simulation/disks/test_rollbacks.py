@@ -145,6 +145,27 @@ def test_later_writes_win_when_the_only_witness_returns_late(cluster: Cluster) -
     assert [seats.get(seat).values for seat in SEATS] == [(b"bob",)] * 4 + [()] + [(b"ann",)] * 3
 
 
+def test_later_writes_win_under_a_leader_that_was_only_cut_off(cluster: Cluster) -> None:
+    seats = cluster.client("a").table("seats")
+    seats.set_many(dict.fromkeys(SEATS, b"free"))
+    cluster.sleep(3)
+    snapshot = cluster._machine("b").snapshot(True)
+    cluster.partition("ab", "c")
+    for _ in range(5):
+        seats.set_many(dict.fromkeys(SEATS, b"ann"))
+    cluster.sleep(1)
+    cluster.lose_power("ab", at_once=True)
+    cluster._machine("b").restore(snapshot)
+    start(cluster, "b")
+    cluster.sleep(3)
+    cluster.heal(at_once=True)
+    cluster.sleep(2)
+    cluster.client("c").table("seats").set_many(dict.fromkeys(SEATS, b"bob"))
+    cluster.start("a")
+    cluster.sleep(20)
+    assert {seats.get(seat).value for seat in SEATS} == {b"bob"}
+
+
 @pytest.mark.parametrize("ahead", "ab")
 def test_one_of_two_clocks_cannot_push_timed_terms_ahead(cluster: Cluster, ahead: str) -> None:
     seats = cluster.client().table("seats")
@@ -152,6 +173,21 @@ def test_one_of_two_clocks_cannot_push_timed_terms_ahead(cluster: Cluster, ahead
     cluster.kill("abc", at_once=True)
     cluster.clock(ahead, 365 * 86_400, at_once=True)
     cluster.start("ab", at_once=True)
+    cluster.sleep(15)
+    seats.set(SEATS[0], b"ann")
+    assert SECOND < context_clock(seats.get(SEATS[0]).context) - before < 60 * SECOND
+
+
+def test_clock_that_was_ahead_at_the_start_cannot_push_timed_terms_ahead(cluster: Cluster) -> None:
+    seats = cluster.client().table("seats")
+    before = context_clock(seats.get(SEATS[0]).context)
+    cluster.kill("abc", at_once=True)
+    cluster.clock("a", 365 * 86_400, at_once=True)
+    cluster.start("a", at_once=True)
+    cluster.sleep(15)
+    cluster.clock("a", 0, at_once=True)
+    cluster.sleep(5)
+    cluster.start("b", at_once=True)
     cluster.sleep(15)
     seats.set(SEATS[0], b"ann")
     assert SECOND < context_clock(seats.get(SEATS[0]).context) - before < 60 * SECOND

@@ -79,6 +79,9 @@ class Rollbacks:
         core = self._core
         if not self._continued_at or core.confirmation.of_disk(partition):
             return 0
+        # The clock may have been ahead when the wait ended. The result must not follow the clock
+        # upward, or each request for a vote would find that its term is outdated.
+        self._continued_at = max(min(self._continued_at, core.peer_clocks.earliest_guess), 1)
         others = set(core.ring.owners(partition)) - {core.me}
         return self._continued_at if others.issubset(self._state.upgraded) else 0
 
