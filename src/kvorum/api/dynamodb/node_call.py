@@ -17,7 +17,7 @@ from kvorum.api.dynamodb.runtime import ApiClient, ApiRuntime, Steps
 from kvorum.api.dynamodb.schema.attribute_values import QUOTES_MAX
 from kvorum.base.durations import PEER_WAIT, WAITING_RETRY
 from kvorum.base.overrides import override
-from kvorum.errors import OVERLOADED, UNKNOWN_TABLE
+from kvorum.errors import EXPIRED, OVERLOADED, UNKNOWN_TABLE
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.rate_limits import WORK
 from kvorum.model.users import AccessLevel
@@ -40,8 +40,9 @@ from kvorum.wire.client_frames import (
     unpack_request_number,
 )
 from kvorum.wire.codec import decode_control, encode
-from kvorum.wire.framing import CONTROL, LENGTH_BYTES, REFUSED
+from kvorum.wire.framing import CONTROL, LENGTH_BYTES, REFUSED, UNKNOWN
 from kvorum.wire.messages import ControlRefused
+from kvorum.wire.put_deadlines import DEADLINE_MARGIN_US, lifetime_of
 
 T = TypeVar("T")
 # A request to the local node: a function that builds the frame for a given request number.
@@ -58,6 +59,9 @@ LARGE_REQUESTS_PER_YIELD: Final = 3
 SMALL_WORK_BYTES: Final = LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
+# How often a call repeats writes that were refused because of an outdated reading of another node's
+# clock. Each refusal corrects the reading on one hop of the way to the leader.
+CLOCK_CORRECTIONS_MAX: Final = 4
 TABLE_NOT_KNOWN_YET: Final = "A node has not received the definition of the table yet. Try again"
 
 
@@ -70,13 +74,14 @@ class NodeCall(ClientChannel):
 
     __slots__ = (
         "_admitted",
-        "_arrived",
         "_arrived_wall",
         "_call_id",
+        "_clock_corrections",
         "_counted_at",
         "_denied",
         "_has_work_limit",
         "_is_client_retry",
+        "_is_table_unknown",
         "_number",
         "_requests_per_yield",
         "_requests_sent",
@@ -86,12 +91,15 @@ class NodeCall(ClientChannel):
         "_table_wait_us",
         "_work_bytes",
         "_writes",
+        "arrived",
         "body",
         "client",
         "env",
+        "in_doubt_until_age",
         "is_batch",
         "is_retry",
         "node",
+        "write_lifetime",
     )
 
     def __init__(self, runtime: ApiRuntime, client: ApiClient, body: bytes, waited_us: int) -> None:
@@ -106,8 +114,14 @@ class NodeCall(ClientChannel):
         self.is_retry = self._is_client_retry
         # The earliest time at which the request may have arrived, by the monotonic clock.
         # ``_arrived_wall`` is the same moment by the wall clock.
-        self._arrived = env.now - waited_us
+        self.arrived = env.now - waited_us
         self._arrived_wall = env.system_wall - waited_us
+        # The deadline of item writes, as a lifetime byte that counts from the call's arrival, or 0
+        # if they have none (``store/late_writes.py``).
+        self.write_lifetime = 0
+        # The age of the call until which a write with a deadline and an unknown outcome may still
+        # be applied, or 0 if there is no such write.
+        self.in_doubt_until_age = 0
         self._number = 0  # The number of the last request to the node.
         # A batch can leave items unprocessed, so a table's rate limit admits each item separately.
         self.is_batch = False
@@ -118,9 +132,12 @@ class NodeCall(ClientChannel):
         self._writes = 0
         self._responses: dict[int, Any] = {}
         self._responses_pending = 0
-        # The numbers of the requests that another node has refused because it lacks their table.
+        # The numbers of the requests that another node has refused because it lacks their table,
+        # or because it has misjudged their deadline.
         self._denied: tuple[int, ...] = ()
-        self._table_wait_us = 0  # How long this call has waited for such nodes.
+        self._is_table_unknown = False  # Whether a missing table is among those reasons.
+        self._table_wait_us = 0  # How long this call has waited for nodes that lack a table.
+        self._clock_corrections = 0
         self._requests_per_yield = LARGE_REQUESTS_PER_YIELD
         # Number of requests sent since the call last yielded to the event loop.
         self._requests_sent = 0
@@ -133,7 +150,7 @@ class NodeCall(ClientChannel):
     def age(self) -> int:
         """Microseconds since the request arrived, including time when the machine was suspended."""
         env = self.env
-        return max(env.now - self._arrived, env.system_wall - self._arrived_wall)
+        return max(env.now - self.arrived, env.system_wall - self._arrived_wall)
 
     # Hooks for the subclass that runs the operation.
 
@@ -290,6 +307,12 @@ class NodeCall(ClientChannel):
             if payload[0] == REFUSED and self._denies_existing_table(payload):
                 payload = refused_frame(number, OVERLOADED, TABLE_NOT_KNOWN_YET)[LENGTH_BYTES:]
                 self._denied += (number,)
+                self._is_table_unknown = True
+            elif payload[0] == REFUSED and failure_code(payload) == EXPIRED:
+                if self.age < lifetime_of(self.write_lifetime):
+                    self._denied += (number,)
+            elif payload[0] == UNKNOWN and self.write_lifetime:
+                self.in_doubt_until_age = lifetime_of(self.write_lifetime) + DEADLINE_MARGIN_US
             self._on_response(number, payload)
 
     def _denies_existing_table(self, refusal: bytes) -> bool:
@@ -349,17 +372,24 @@ class NodeCall(ClientChannel):
     def _repeat_denied(
         self, requests: Sequence[NodeRequest], first_number: int, responses: list[Any]
     ) -> Steps[None]:
-        """Repeat the requests whose table another node did not know, and replace their responses.
+        """Repeat the requests that another node has refused in error, and replace their responses.
 
         Clients can see a new table before all nodes have it, which takes about one round trip. A
-        refused request has had no effect, so it is safe to repeat.
+        write can also look expired because the nodes' clocks have drifted apart, which its refusal
+        has corrected. A refused request has had no effect, so it is safe to repeat.
         """
         indexes = sorted([number - first_number for number in self._denied])
         self._denied = ()
-        if self._table_wait_us >= PEER_WAIT.us:
+        if self._is_table_unknown:
+            self._is_table_unknown = False
+            if self._table_wait_us >= PEER_WAIT.us:
+                return
+            self._table_wait_us += WAITING_RETRY.us
+            yield from self.pause(WAITING_RETRY.us / 1_000_000)
+        elif self._clock_corrections < CLOCK_CORRECTIONS_MAX:
+            self._clock_corrections += 1
+        else:
             return
-        self._table_wait_us += WAITING_RETRY.us
-        yield from self.pause(WAITING_RETRY.us / 1_000_000)
         repeated = yield from self._send_and_wait([requests[index] for index in indexes])
         for index, response in zip(indexes, repeated, strict=True):
             responses[index] = response
@@ -433,6 +463,7 @@ class NodeCall(ClientChannel):
         put_id: bytes = b"",
         age: int = 0,
         description_version: int = 0,
+        lifetime: int = 0,
     ) -> NodeRequest:
         """Build a request that makes the key's Raft leader apply a registered function to a value.
 
@@ -441,7 +472,7 @@ class NodeCall(ClientChannel):
 
         Leaders remember put ids for a limited time, and reject puts that are too old to be
         recognized. A change that must happen only once therefore has to pass the ``age`` of its
-        call.
+        call. The ``lifetime`` byte, if not 0, limits that age further.
         """
         age_flag = 0 if put_id and self._is_client_retry else AGE_KNOWN
         put_id = put_id or self.new_put_id()
@@ -465,6 +496,7 @@ class NodeCall(ClientChannel):
             DEFAULT,
             0,
             RESENT | age_flag if self.is_retry else 0,
+            lifetime,
         )
 
     def new_put_id(self) -> bytes:

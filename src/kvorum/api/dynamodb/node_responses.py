@@ -1,9 +1,11 @@
 """Translates the responses of the local node into values and DynamoDB errors."""
 
+from typing import Final
+
 import msgspec
 
 from kvorum.api.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, RateLimited
-from kvorum.errors import CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
+from kvorum.errors import CONFLICT, EXPIRED, OVERLOADED, THROTTLED, UNKNOWN_TABLE
 from kvorum.model.records.record import Value
 from kvorum.protocol.outcomes import asks_for_preparation
 from kvorum.wire.client_frames import (
@@ -13,6 +15,11 @@ from kvorum.wire.client_frames import (
     unpack_get_ok,
 )
 from kvorum.wire.framing import GET_OK, REFUSED
+
+MISSED_DEADLINE: Final = (
+    "The write was delayed for so long that it could overwrite a later write, and was not applied. "
+    "Try again"
+)
 
 
 def value_of(payload: bytes) -> bytes | None:
@@ -51,6 +58,8 @@ def failure_for_code(code: int, text: str) -> Failure:
         return RateLimited(
             "ThrottlingException", "Rate of requests exceeds the allowed throughput."
         )
+    if code == EXPIRED:
+        return Failure("InternalServerError", MISSED_DEADLINE)
     if code == OVERLOADED:
         return Failure("ServiceUnavailable", text)
     return Failure("InternalServerError", text)

@@ -83,6 +83,10 @@ class ApiClient:
         """Return whether the client has marked this request as a retry of an earlier attempt."""
         return False
 
+    def identifies_retries(self) -> bool:
+        """Return whether the client's attempts have an invocation id, and retries are marked."""
+        return False
+
     def operation_name(self) -> str:
         """Return the name of the operation that the client has asked for."""
         return ""
@@ -125,6 +129,10 @@ class CallbackClient(ApiClient):
     @override
     def is_retry(self) -> bool:
         return self._attempt != 1
+
+    @override
+    def identifies_retries(self) -> bool:
+        return self._call_id != ""
 
 
 class NoClient(ApiClient):

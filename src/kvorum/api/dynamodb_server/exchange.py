@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 BODY_BYTES_MAX: Final = 16 << 20
 GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib expect a gzip stream.
-FIRST_ATTEMPT: Final = b"attempt=1"
+# The attempt's number in the header ``amz-sdk-request``, where a field ``ttl`` may precede it.
+ATTEMPT: Final = re.compile(rb"attempt=(\d+)")
 JSON_TYPE: Final = b"application/x-amz-json-1.0"
 INVALID_TOKEN: Final = "The security token included in the request is invalid"
 _REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
@@ -172,12 +173,22 @@ class DynamoExchange(HttpExchange, ApiClient):
 
     @override
     def invocation_id(self) -> bytes:
-        return self._headers.get(b"amz-sdk-invocation-id", b"")
+        # The SDKs for PHP and Android begin the names of their headers with "aws".
+        headers = self._headers
+        return headers.get(b"amz-sdk-invocation-id") or headers.get(b"aws-sdk-invocation-id", b"")
 
     @override
     def is_retry(self) -> bool:
-        attempt = self._headers.get(b"amz-sdk-request", FIRST_ATTEMPT)
-        return attempt.partition(b";")[0] != FIRST_ATTEMPT
+        if attempt := ATTEMPT.search(self._headers.get(b"amz-sdk-request", b"")):
+            return attempt[1] != b"1"
+        # This header has the number of retries so far, a slash, and the delay before this one.
+        return self._headers.get(b"aws-sdk-retry", b"0").partition(b"/")[0] != b"0"
+
+    @override
+    def identifies_retries(self) -> bool:
+        headers = self._headers
+        has_attempt = b"amz-sdk-request" in headers or b"aws-sdk-retry" in headers
+        return has_attempt and self.invocation_id() != b""
 
     @override
     def operation_name(self) -> str:

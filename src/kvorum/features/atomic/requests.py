@@ -144,6 +144,7 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.framing import GET, LENGTH_BYTES, UNKNOWN
 from kvorum.wire.framing import REFUSED as REFUSED_FRAME
+from kvorum.wire.put_deadlines import expired_frame, lifetime_of
 
 CONDITION_FAILED: Final = (
     "the key has changed or expired, or another condition of the write failed; nothing was written"
@@ -727,7 +728,17 @@ class AtomicRequests(TableKind):
             else:
                 self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
-        age = self._requests.put_id_clock_base + self.env.now - put.first_sent
+        steady = self._requests.put_id_clock_base + self.env.now
+        age = steady - put.first_sent
+        # The put met its deadline when it arrived, but may have waited for a leader since. That is
+        # harmless for a native put, whose retries have the same put id.
+        if (
+            put.lifetime
+            and age > lifetime_of(put.lifetime)
+            and put.content_type.startswith(FUNCTION_PREFIX)
+        ):
+            self.finish(request, expired_frame(request.number, steady, False))
+            return True
         window = self._requests.put_ids.window_us
         if -age > window:
             raise NotWritten(OUT_OF_TIME, FROM_THE_FUTURE)

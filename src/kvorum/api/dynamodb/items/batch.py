@@ -45,6 +45,7 @@ from kvorum.api.dynamodb.store.consumed_capacity import (
     consumed_capacity_of,
     read_units,
 )
+from kvorum.api.dynamodb.store.late_writes import outwait_writes_in_doubt, set_write_deadline
 from kvorum.api.dynamodb.store.pending_write import ItemWrite
 from kvorum.api.dynamodb.store.writes import write_all
 from kvorum.model.users import AccessLevel
@@ -217,10 +218,12 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
         chunk = _next_writes(item_writes[len(answers) :])
         if call.node.key_observers:
             report_writes(call, chunk)
+        set_write_deadline(call, call.client.identifies_retries())
         done = yield from write_all(call, chunk)
         answers += done
         if any(isinstance(entry, Failure) and entry.status >= 500 for entry in done):
             answers += [Failure("ServiceUnavailable", "")] * (len(item_writes) - len(answers))
+    yield from outwait_writes_in_doubt(call)
     failures = [
         call.as_in_aws(answer, write.table.name)
         for write, answer in zip(item_writes, answers, strict=True)

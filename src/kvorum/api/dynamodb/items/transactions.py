@@ -63,6 +63,7 @@ from kvorum.api.dynamodb.store.consumed_capacity import (
     read_units,
 )
 from kvorum.api.dynamodb.store.index_maintenance import StorageKey
+from kvorum.api.dynamodb.store.late_writes import set_write_deadline
 from kvorum.api.dynamodb.store.pending_write import ItemWrite, PendingWrite
 from kvorum.api.dynamodb.store.writes import (
     ContentionWait,
@@ -111,6 +112,9 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         report_writes(call, writes)
     token = request.client_request_token
     name = digest(token.encode()) if token is not None else call.next_put_id()
+    can_identify_retries = token is not None or call.client.invocation_id() != b""
+    if not can_identify_retries:
+        set_write_deadline(call, False)
     table = yield from call.api.catalog.catalog_table_id(call)
     wait, requested_at = ContentionWait(call), call.env.wall
     keys = [(write.table.id, *write.storage_key) for write in writes]
@@ -118,6 +122,8 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         decision = digest(name, b"%d" % attempt)
         state = yield from _read_commit_record(call, table, decision)
         if state == ABORTED:
+            # A retry may have aborted the transaction, and told the client that it was canceled.
+            set_write_deadline(call, can_identify_retries)
             continue
         if state is not None:
             if state != COMMITTED + contents and state != (

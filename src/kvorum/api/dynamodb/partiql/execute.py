@@ -34,6 +34,7 @@ from kvorum.api.dynamodb.schema.request_types import (
 from kvorum.api.dynamodb.schema.request_validation import decode
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.api.dynamodb.store.consumed_capacity import CapacityTotals
+from kvorum.api.dynamodb.store.late_writes import outwait_writes_in_doubt, set_write_deadline
 from kvorum.api.dynamodb.tables.backfill import index_of
 from kvorum.base.thresholds import ITEM_PAGE_BYTES
 from kvorum.model.users import AccessLevel
@@ -379,6 +380,9 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
     if len(kinds) > 1:
         raise invalid("Read and write requests together in the same batch is not supported.")
     yield from _check_items_differ(call, statements)
+    if False in kinds:
+        # A batch that is late already fails as a whole, because SDKs retry no single statement.
+        set_write_deadline(call, call.client.identifies_retries())
     tables = [entry.table for entry in statements if isinstance(entry, Statement)]
     totals = CapacityTotals(tables, request.return_consumed_capacity, None)
     responses = []
@@ -396,6 +400,7 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
                 response.clear()
             response["Error"] = call.as_in_aws(failure).summary()
         responses.append(response)
+    yield from outwait_writes_in_doubt(call)
     return encode({"Responses": responses} | totals.response_members())
 
 

@@ -149,6 +149,7 @@ class PendingWrite:
             self.put_id,
             age,
             write.table.version,
+            call.write_lifetime,
         )
 
     def _written_at(self) -> int:

@@ -27,6 +27,7 @@ from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.store.commit_records import read_decisions, unlock_request
 from kvorum.api.dynamodb.store.index_types import ENTRIES_MISSING
 from kvorum.api.dynamodb.store.item_queue import ItemQueue
+from kvorum.api.dynamodb.store.late_writes import outwait_writes_in_doubt, set_write_deadline
 from kvorum.api.dynamodb.store.pending_write import ItemWrite, PendingWrite
 from kvorum.features.atomic.description_fences import OUTDATED
 from kvorum.model.dynamodb_locks import LOCKED, is_committed, lock_of
@@ -99,6 +100,9 @@ def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Fail
 
 def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
     """Run one write and return its response. Raises ``Failure`` if it fails."""
+    can_identify_retries = call.client.identifies_retries()
+    if call.is_batch or not can_identify_retries:
+        set_write_deadline(call, can_identify_retries)
     pending = PendingWrite(call, write, call.next_put_id())
     try:
         if write.function == UPDATE_ITEM and write.table.indexes:
@@ -112,6 +116,8 @@ def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
         release_after_response(call, [pending])
     answer = pending.answer
     if isinstance(answer, Failure):
+        if not call.is_batch:
+            yield from outwait_writes_in_doubt(call)
         raise answer
     return answer or b"{}"
 

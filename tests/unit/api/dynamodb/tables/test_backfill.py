@@ -317,7 +317,10 @@ def test_cleanup_removes_orphaned_index_entries_but_not_those_of_running_writes(
     node.run_in_background(2)
     lose_writes(node, entries=[7], items=[])  # As if anti-entropy had brought item 7 only now.
     node.pass_time(CLAIM_ABANDONED_AFTER.us - 3_000_000)
-    client, waiting = suspended(node, 3, "PutItem", {"TableName": "items", "Item": item(99)})
+    put = {"TableName": "items", "Item": item(99)}
+    client, waiting = suspended(
+        node, 3, "PutItem", put, Amz_Sdk_Invocation_Id="one", Amz_Sdk_Request="attempt=1"
+    )
     assert any(b'"99"' in entry for entry in stored_values(node, "items", index_number=1))
     assert 99 not in ids(node)
     node.run_in_background(20)
