@@ -38,10 +38,11 @@ class World(Target):
         self.microseconds = self.position = self.fetched = 0
         self.calls, self.finished, self.dead = [], [], []
 
-    def run(self, batch_size=1, retry_for=math.inf):
+    def run(self, batch_size=1, retry_for=math.inf, on_failure="dead-letter"):
         """Finish all changes, and check that each was finished once and in its key's order."""
         window, delivery = Window(self, self, self.wants), Delivery(self, self, self, self)
-        scheduler = Scheduler(window, delivery, self, RetryPolicy.of(retry_for, True), batch_size)
+        policy = RetryPolicy.of(retry_for, True, on_failure)
+        scheduler = Scheduler(window, delivery, self, policy, batch_size)
         while scheduler.step():
             assert self.seconds < 10_000, "the trigger is blocked"
         by_key = sorted(self.finished, key=lambda event: event.key)
@@ -242,3 +243,21 @@ def test_reading_ahead_of_a_failing_change_is_bounded(monkeypatch):
     world = World(range(100), bad={0})
     world.run(100)
     assert world.finished.index(world.log[0]) == 29
+
+
+@laws
+@given(KEYS, SEEDS, ERRORS, BATCH_SIZES)
+def test_waiting_trigger_delivers_everything_in_order_once_bad_changes_are_accepted(
+    keys, seed, error, batch_size
+):
+    world = World(keys, seed, error, bad={seed % len(keys), len(keys) // 2})
+    outages = Random(seed)
+
+    def is_down():
+        if world.seconds > 2_000:  # This is longer than the default of --retry-for.
+            world.bad = ()
+        return outages.random() < 0.1
+
+    world.is_down = is_down
+    world.run(batch_size, None, "wait")
+    assert (world.finished, world.dead) == (world.log, [])

@@ -15,6 +15,7 @@ from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Start
 from kvorum.triggers.state_tables import check_name
+from kvorum.triggers.suspects import OnFailure, RetryPolicy
 from kvorum.triggers.targets.event_filter import compile_filters
 from kvorum.triggers.targets.function import FunctionTarget, check_handler
 from kvorum.triggers.targets.lambda_handler import LambdaTarget, PythonFunction
@@ -35,6 +36,7 @@ def run_trigger(
     stop: threading.Event | None = None,
     retry_for_seconds: float | None = None,
     filters: Sequence[str | dict[str, Any]] = (),
+    on_failure: OnFailure = "dead-letter",
 ) -> TriggerResult:
     """Run the trigger ``name`` in this thread, as ``kvorum trigger`` does.
 
@@ -50,6 +52,8 @@ def run_trigger(
     - ``retry_for_seconds``: how long a failing change is retried, which may be ``math.inf``. The
       default is 15 minutes, or five quick attempts with ``until_idle``.
     - ``filters``: Lambda filter patterns, of which a record must match one to be delivered.
+    - ``on_failure``: with ``"wait"``, a failing change is retried until it succeeds, and all later
+      changes wait for it. No dead letter is stored.
 
     An exception of the function is not raised here. It leads to retries and to a dead letter, which
     the result counts. Raises ``TriggerFailed`` after 20 dead letters in a row, or if the call for
@@ -69,6 +73,10 @@ def run_trigger(
         type(retry_for_seconds) in (int, float) and retry_for_seconds > 0
     ):
         raise BadRequest(f"retry_for_seconds={retry_for_seconds!r}: must be a positive number")
+    if on_failure not in ("dead-letter", "wait"):
+        raise BadRequest(f'on_failure={on_failure!r}: must be "dead-letter" or "wait"')
+    if on_failure == "wait" and retry_for_seconds is not None:
+        raise BadRequest('on_failure="wait" retries without a limit, so omit retry_for_seconds')
     if filters and format != "lambda":
         raise BadRequest('filters apply to Lambda events, so they need format="lambda"')
     predicates = compile_filters(filters)
@@ -93,7 +101,7 @@ def run_trigger(
         runner.prepare()
     except Stopped:
         return TriggerResult()
-    return runner.run(until_idle, retry_for_seconds)
+    return runner.run(until_idle, RetryPolicy.of(retry_for_seconds, until_idle, on_failure))
 
 
 def parameters_of(format: str, batch: bool) -> tuple[str, ...]:

@@ -50,14 +50,14 @@ class Runner:
         prepare_table(self._source.client, DEAD_LETTERS, "its dead letters")
         DeadLetters(self._source.client, self._source.table, self._source.name).register()
 
-    def run(self, until_idle: bool, retry_for_seconds: float | None) -> TriggerResult:
+    def run(self, until_idle: bool, policy: RetryPolicy) -> TriggerResult:
         """Deliver changes until the trigger is stopped or, with ``until_idle``, none is left."""
         self._source.is_endless = not until_idle
         with closing(self._target), suppress(Stopped):
             while True:
                 try:
                     self._stand_by()
-                    self._work(until_idle, RetryPolicy.of(retry_for_seconds, until_idle))
+                    self._work(until_idle, policy)
                     break
                 except LockLost:
                     logger.warning(

@@ -1,7 +1,8 @@
 """Chooses what a trigger sends next: a batch, a failing change, or a probe.
 
 A failed batch is halved until the failing change is alone. That change becomes a suspect, and holds
-back only the later changes of its own key. ``suspects.py`` explains the terms and the evidence.
+back only the later changes of its own key, unless the retry policy is blocking. ``suspects.py``
+explains the terms and the evidence.
 """
 
 from collections.abc import Sequence
@@ -82,13 +83,18 @@ class Scheduler:
         return True
 
     def _next_batch(self) -> list[Entry]:
-        batch = self._window.batch(self._limit.current, self._suspects.by_key)
+        batch = self._sendable()
         if batch or not self._suspects.by_key:
             return batch
         self._window.extend()
         for suspect in list(self._suspects.by_key.values()):
             if suspect.entry not in self._window:  # A newer state has replaced the change.
                 self._suspects.remove(suspect)
+        return self._sendable()
+
+    def _sendable(self) -> list[Entry]:
+        if self._policy.is_blocking and self._suspects.by_key:
+            return []
         return self._window.batch(self._limit.current, self._suspects.by_key)
 
     def _wait_until(self, moment: int) -> bool:
@@ -155,6 +161,13 @@ class Scheduler:
         suspect = min(self._suspects.by_key.values(), key=lambda each: each.last_failed_at)
         if not self._send_alone(suspect.entry):
             self._postpone_retry()
+            if self._policy.is_blocking and suspect.attempts >= QUICK_ATTEMPTS:
+                logger.warning(
+                    "the change of %s has failed %d times, and all later changes wait for it: %s",
+                    suspect.entry.event.describe(),
+                    suspect.attempts,
+                    text_of(suspect.error),
+                )
 
     def _postpone_retry(self) -> None:
         self._retry_at = self._pacing.now() + self._retry_backoff.next_pause_us()

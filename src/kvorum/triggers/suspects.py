@@ -10,8 +10,9 @@ the probe is sent next. A moment in which the target works is then as likely to 
 as to go to the probe, so the chance of n strikes is at most 2 ** -n for any pattern of outages.
 """
 
+import math
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Self
+from typing import Final, Literal, NamedTuple, Self
 
 from kvorum.triggers.event import RecordKey
 from kvorum.triggers.targets.target import Unavailable
@@ -27,15 +28,27 @@ FLAPPING_MEMORY_US: Final = 900_000_000
 # The time that a change gets to recover from a brief problem, such as a locked row or a restart.
 GRACE_US: Final = 10_000_000
 
+OnFailure = Literal["dead-letter", "wait"]
+
 
 class RetryPolicy(NamedTuple):
     """How long a failing change is retried without evidence that it is bad."""
 
     retry_for_us: float  # May be infinite.
     is_quick: bool = False  # Whether to give up after a few attempts, because somebody is waiting.
+    # Whether a failing change holds back all others. Without probes it gets no strikes, so together
+    # with an infinite ``retry_for_us`` it never becomes a dead letter.
+    is_blocking: bool = False
 
     @classmethod
-    def of(cls, retry_for_seconds: float | None, until_idle: bool) -> Self:
+    def of(
+        cls,
+        retry_for_seconds: float | None,
+        until_idle: bool,
+        on_failure: OnFailure = "dead-letter",
+    ) -> Self:
+        if on_failure == "wait":
+            return cls(math.inf, is_blocking=True)
         if retry_for_seconds is None:
             return cls(RETRY_FOR_SECONDS * 1_000_000, is_quick=until_idle)
         return cls(retry_for_seconds * 1_000_000)

@@ -46,7 +46,31 @@ def test_overtaken_change_is_delivered_after_a_restart(table):
     assert "first" in seen
 
 
-def test_corrected_state_replaces_a_failing_one(client):
+def test_waiting_trigger_keeps_its_failing_change_across_a_restart(table, caplog):
+    stop, attempts = threading.Event(), []
+
+    def handle(change):
+        attempts.append(change.key)
+        if len(attempts) == 7:
+            stop.set()
+        raise ValueError
+
+    table["a"] = 1
+    assert run_trigger(table, "t", handle, stop=stop, on_failure="wait") == TriggerResult()
+    assert "later changes wait" in caplog.text
+    assert run_trigger(table, "t", repr, until_idle=True) == TriggerResult(handled=1)
+
+
+@pytest.mark.parametrize(
+    "options", [{"on_failure": "skip"}, {"on_failure": "wait", "retry_for_seconds": 1}]
+)
+def test_invalid_failure_policy_is_refused(jobs, options):
+    with pytest.raises(kvorum.BadRequest, match="on_failure"):
+        run_trigger(jobs, "t", repr, until_idle=True, **options)
+
+
+@pytest.mark.parametrize("on_failure", ["dead-letter", "wait"])
+def test_corrected_state_replaces_a_failing_one(client, on_failure):
     client.create_table("prices", resolution="lww")
     prices = client.table("prices", values=kvorum.JSON)
 
@@ -56,7 +80,8 @@ def test_corrected_state_replaces_a_failing_one(client):
             raise ValueError
 
     prices["lamp"] = 0
-    assert run_trigger(prices, "t", handle, until_idle=True) == TriggerResult(handled=1)
+    result = run_trigger(prices, "t", handle, until_idle=True, on_failure=on_failure)
+    assert result == TriggerResult(handled=1)
 
 
 @pytest.mark.parametrize("error", [SystemExit, asyncio.CancelledError])

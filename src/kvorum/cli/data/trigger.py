@@ -35,6 +35,7 @@ from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Source, Start
 from kvorum.triggers.state_tables import check_name
+from kvorum.triggers.suspects import OnFailure, RetryPolicy
 from kvorum.triggers.targets.event_filter import compile_filters
 from kvorum.triggers.targets.function import FunctionTarget, check_handler
 from kvorum.triggers.targets.http_endpoint import TargetUrl
@@ -108,6 +109,12 @@ class TargetOptions(NamedTuple):
         "other changes shows that it is bad. The default is 15min, or five quick attempts with "
         "--until-idle.",
     ] = None
+    on_failure: Annotated[
+        OnFailure,
+        "--on-failure",
+        "What to do about a change that keeps failing. With `--on-failure wait`, it is retried "
+        "until it succeeds and all later changes wait for it, as in AWS Lambda.",
+    ] = "dead-letter"
     filters: Annotated[
         list[str] | None,
         "--filter PATTERN",
@@ -160,6 +167,9 @@ def trigger(
         raise UsageError("--filter applies to Lambda events, so it needs --format lambda")
     if target.allow_no_result and not (target.url and target.format == "lambda"):
         raise UsageError("--allow-no-result applies only to --format lambda with --url")
+    if target.on_failure == "wait" and target.retry_for is not None:
+        raise UsageError("--on-failure wait retries without a limit, so omit --retry-for")
+    policy = RetryPolicy.of(target.retry_for, until_idle, target.on_failure)
     flush_each_line()
     with ExitStack() as stack:
         if target.format == "lambda" and target.call:
@@ -187,7 +197,7 @@ def trigger(
             runner.prepare()
             out.line(f"trigger {name} on {table}: {source.promise}")
             out.json({"trigger": name, "table": table, "promise": source.promise})
-            result = runner.run(until_idle, target.retry_for)
+            result = runner.run(until_idle, policy)
     out.line(f"changes handled: {result.handled:,}; dead letters: {result.dead_letters:,}")
     out.json({"handled": result.handled, "dead_letters": result.dead_letters})
 

@@ -194,6 +194,20 @@ def retry_failing_change(c):
 
 
 @undisturbed_step(("atomic", "lww"))
+def wait_for_failing_change(c):
+    table, attempts = own_table(c), []
+    table["a"] = 1
+
+    def handle(change):
+        attempts.append(change.key)
+        if len(attempts) <= 5:  # A dead letter would be stored after this many.
+            _fail(change)
+
+    result = _run(c, table, handle, on_failure="wait")
+    expect("handled changes and dead letters", (result.handled, result.dead_letters), (1, 0))
+
+
+@undisturbed_step(("atomic", "lww"))
 def choose_dead_letters(c):
     table = own_table(c)
     table.set_many(dict.fromkeys("abcd", 1))

@@ -74,6 +74,7 @@ def test_dead_letters_are_listed_retried_and_discarded(cluster):
         ("t --call trigger_handlers:show --format lambda", "show(event, context)"),
         ("t --call trigger_handlers:show --values yaml", "json, text, bytes"),
         ("t --call trigger_handlers:show --retry-for always", "forever"),
+        ("t --call trigger_handlers:show --retry-for 1h --on-failure wait", "omit --retry-for"),
         ("t --call trigger_handlers:show --filter {}", "--format lambda"),
         ("t --call trigger_handlers:show --format lambda --filter INSERT", "INSERT"),
         ("t --url http://127.0.0.1/hook --format lambda", "/functions/FUNCTION/invocations"),
