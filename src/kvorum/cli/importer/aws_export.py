@@ -2,13 +2,13 @@
 
 import hashlib
 from base64 import b64encode
+from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from kvorum.base.bounded_input import read_file
-from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import GZIP, lines_of, listed
 from kvorum.cli.importer.resume_point import CountedFile
 from kvorum.errors import CommandFailed, SettingsInvalid
@@ -17,6 +17,7 @@ MANIFEST: Final = "manifest-files.json"
 SUMMARY: Final = "manifest-summary.json"
 # Any of these files marks the folder of an export. AWS writes ``_started`` before the others.
 MARKERS: Final = (MANIFEST, SUMMARY, "_started")
+Time = Annotated[datetime, msgspec.Meta(tz=True)]
 
 
 class _Entry(msgspec.Struct, rename="camel"):
@@ -30,32 +31,47 @@ class _Entry(msgspec.Struct, rename="camel"):
 class _Summary(msgspec.Struct, rename="camel"):
     item_count: int | None = None
     export_type: str | None = None
+    table_id: str | None = None
+    output_format: str | None = "DYNAMODB_JSON"
+    export_time: Time | None = None  # Of a full export.
+    export_from_time: Time | None = None  # Of an incremental export. The start is inclusive.
+    export_to_time: Time | None = None
 
 
 class AwsExport:
     """The folder of one export. Its methods raise ``SettingsInvalid``."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self.folder = folder
+        self.is_incremental = False
         if not (folder / MANIFEST).exists():
             raise self._incomplete(f"{MANIFEST} is missing")
-        self._summary = _Summary()
+        self.summary = _Summary()
         file = folder / MANIFEST
         try:
             entries = msgspec.json.Decoder(_Entry).decode_lines(read_file(file))
             if (file := folder / SUMMARY).exists():
-                self._summary = msgspec.json.decode(read_file(file), type=_Summary)
+                self.summary = msgspec.json.decode(read_file(file), type=_Summary)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise self._incomplete(f"{file.name} is not a valid manifest ({error})") from None
         # Incremental exports share one data folder beside their own folders.
-        if self._summary.export_type == "INCREMENTAL_EXPORT" or any(
+        self.is_incremental = self.summary.export_type == "INCREMENTAL_EXPORT" or any(
             entry.data_file_s3_key.split("/")[-3:-1] == ["AWSDynamoDB", "data"] for entry in entries
-        ):
-            raise SettingsInvalid(f"{folder}: {INCREMENTAL_EXPORT}")
+        )
+        self._data = (folder.resolve().parent if self.is_incremental else folder) / "data"
         self.files = {self._file_of(entry): entry for entry in entries}
 
+    @property
+    def end(self) -> datetime:
+        """The time of the state that a table has after this export."""
+        summary = self.summary
+        end = summary.export_to_time if self.is_incremental else summary.export_time
+        if end is None or self.is_incremental != (summary.export_from_time is not None):
+            raise self._incomplete(f"{SUMMARY} is missing, or lacks the time of the export")
+        return end
+
     def _file_of(self, entry: _Entry) -> Path:
-        file = self._folder / "data" / entry.data_file_s3_key.rpartition("/")[2]
+        file = self._data / entry.data_file_s3_key.rpartition("/")[2]
         decompressed = file.with_name(file.name.removesuffix(".gz"))
         return decompressed if decompressed.exists() and not file.exists() else file
 
@@ -63,15 +79,15 @@ class AwsExport:
         """Check that the manifest is complete, and that all of its files are intact."""
         if missing := [file.name for file in self.files if not file.exists()]:
             raise self._incomplete(f"its data folder lacks {listed(missing)}")
-        on_disk = sorted(self._folder.glob("data/[!.]*.gz"))
+        on_disk = sorted(self.folder.glob("data/[!.]*.gz"))
         if unlisted := [file.name for file in on_disk if file not in self.files]:
             raise self._incomplete(f"{MANIFEST} does not list {listed(unlisted)}")
-        if not self.files and self._summary.item_count != 0:
+        if not self.files and self.summary.item_count != 0:
             raise self._incomplete(f"{MANIFEST} is empty")
         total = sum(map(self.verify_file, self.files))
-        if self._summary.item_count not in (None, total):
+        if self.summary.item_count not in (None, total):
             raise self._incomplete(
-                f"its files have {total:,} items, but {SUMMARY} states {self._summary.item_count:,}"
+                f"its files have {total:,} items, but {SUMMARY} states {self.summary.item_count:,}"
             )
 
     def verify_file(self, file: Path) -> int:
@@ -95,8 +111,8 @@ class AwsExport:
         return count
 
     def _incomplete(self, cause: str) -> SettingsInvalid:
+        advice = ". To import its data files without this check, move them to a folder of their own"
         return SettingsInvalid(
-            f"the export in {self._folder} is incomplete or damaged, so nothing was imported: "
-            f"{cause}. Download the export again. To import its data files without this check, "
-            "move them to a folder of their own"
+            f"the export in {self.folder} is incomplete or damaged, so nothing was imported: "
+            f"{cause}. Download the export again{'' if self.is_incremental else advice}"
         )

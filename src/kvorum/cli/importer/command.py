@@ -9,6 +9,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from itertools import islice
 from shlex import quote
 from typing import Annotated, BinaryIO, Final
@@ -24,10 +25,19 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out, records_text
+from kvorum.cli.importer.aws_export import AwsExport
 from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
-from kvorum.cli.importer.dynamodb_items import ItemReader, ItemWriter, check_columns, read_types
-from kvorum.cli.importer.files import data_files
+from kvorum.cli.importer.dynamodb_items import (
+    ChangeReader,
+    ItemReader,
+    ItemWriter,
+    check_columns,
+    read_types,
+)
+from kvorum.cli.importer.export_chain import ExportChain
+from kvorum.cli.importer.files import data_files, exports_in
+from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import BadRow, lines_of
 from kvorum.cli.importer.resume_point import CountedFile, ResumePoint
 from kvorum.cli.importer.row_mapping import Columns, Row, choose_columns, read_rows
@@ -114,7 +124,8 @@ def import_records(
     value, and optionally sort_key, content_type and expires_at.
 
     A DynamoDB table (--table dynamodb.NAME) needs no --key. It accepts DynamoDB JSON, such as the
-    folder of an export to S3, and also plain JSON or CSV.
+    folder of an export to S3, and also plain JSON or CSV. Given a full export and the incremental
+    exports that follow it, the command applies those that the table lacks, including their deletes.
 
     It is safe to import a file again. If several rows have the same key, the last row wins. If some
     rows cannot be written, the command lists them with the reason, writes all other rows, and exits
@@ -124,7 +135,10 @@ def import_records(
     interruption, run the same command again to resume. It starts over if the file has changed.
     """
     gc.set_threshold(GC_THRESHOLD)
-    files = data_files([file, *(more_files or ())])
+    names = [file, *(more_files or ())]
+    exports = exports_in(names) if table.startswith(PREFIX) else []
+    is_incremental = any(export.is_incremental for export in exports)
+    files = [] if is_incremental else data_files(names)
     # Reject invalid options before connecting. For a DynamoDB table they are checked later, because
     # their meaning depends on the table's definition.
     if not table.startswith(PREFIX):
@@ -136,22 +150,25 @@ def import_records(
             columns = choose_columns(partition_key, sort_key, None, expires_at, numbers)
             check_columns(items, columns, has_value=value is not None)
             target = _ItemTarget(client, items, columns, escape)
+        elif is_incremental:
+            raise SettingsInvalid(f"{file}: {INCREMENTAL_EXPORT}")
         else:
             columns = choose_columns(key, sort_key, value, expires_at, numbers)
             target = _RecordTarget(client, table, columns, escape)
         choices = (repr((format, encoding, columns)) + (escape or "")).encode()
         identity = b"\0".join((client.topology.cluster_id, target.table_id, choices))
-        imports: list[_FileImport] = []
-        for data_file in files:
-            written = sum(earlier.progress.written for earlier in imports)
-            imports.append(_FileImport(data_file, identity))
-            imports[-1].run(target, format, encoding, from_start, written)
-    # Delete the saved progress only after all files are done, so that a rerun after an interruption
-    # skips the finished files.
-    for finished in imports:
-        finished.resume_point.remove()
-    _suggest_numbers(imports, columns.numbers)
-    _report(imports, {file, *(more_files or ())})
+        run = _Run(identity, format, encoding, from_start)
+        chain = ExportChain(client, items.name) if items and exports else None
+        # A full export alone could overwrite the newer items of earlier incremental imports.
+        if items and chain and (is_incremental or chain.has_begun):
+            changes = _ItemTarget(client, items, columns, escape, ChangeReader)
+            with using(file):
+                pending = chain.pending(exports)
+            run.apply(chain, pending, target, changes)
+        else:
+            run.load(files, target)
+    _suggest_numbers(run.imports, columns.numbers)
+    _report(run.imports, names, run.until)
 
 
 class _RecordTarget:
@@ -184,8 +201,14 @@ class _ItemTarget:
     """A DynamoDB table as the destination of an import."""
 
     def __init__(
-        self, client: Client, table: ItemTable, columns: Columns, escape: Escape | None
+        self,
+        client: Client,
+        table: ItemTable,
+        columns: Columns,
+        escape: Escape | None,
+        reader: type[ItemReader] = ItemReader,
     ) -> None:
+        self._reader = reader
         self._client = client
         self._table = table
         self._types = read_types(client, table)
@@ -194,7 +217,7 @@ class _ItemTarget:
         self.table_id = table.storage.encode()
 
     def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
-        reader = ItemReader(self._table, self._types, self._numbers, warnings)
+        reader = self._reader(self._table, self._types, self._numbers, warnings)
         return reader.rows(lines, kind, self._escape)
 
     def loading(
@@ -244,6 +267,43 @@ class _FileImport:
         resume_point.write()
 
 
+@dataclass
+class _Run:
+    """The files that one command has imported, and the options that apply to all of them."""
+
+    identity: bytes
+    kind: FormatName | None
+    encoding: str
+    from_start: bool
+    imports: list[_FileImport] = field(default_factory=list)
+    # After incremental exports, the time up to which the table has all changes.
+    until: str | None = None
+
+    def load(self, files: list[str], target: _Target) -> None:
+        first = len(self.imports)
+        for file in files:
+            written = sum(earlier.progress.written for earlier in self.imports)
+            self.imports.append(_FileImport(file, self.identity))
+            self.imports[-1].run(target, self.kind, self.encoding, self.from_start, written)
+        # Delete the saved progress only after all files are done, so that a rerun after an
+        # interruption skips the finished files.
+        for finished in self.imports[first:]:
+            finished.resume_point.remove()
+
+    def apply(
+        self, chain: ExportChain, exports: list[AwsExport], items: _Target, changes: _Target
+    ) -> None:
+        """Import exports in order, and record each in the chain once it is complete."""
+        for export in exports:
+            chain.begin(export)
+            self.load([*map(str, export.files)], changes if export.is_incremental else items)
+            if any(one.progress.failed for one in self.imports):
+                out.note(f"{export.folder} has rejected rows, so no later export is applied")
+                break
+            chain.finish(export)
+        self.until = chain.imported_until
+
+
 def _previous_progress(name: str, resume_point: ResumePoint, stream: BinaryIO) -> ImportProgress:
     """Return the saved progress of an interrupted import, and tell the user about resuming."""
     progress, changed = resume_point.find(stream)
@@ -290,8 +350,8 @@ def _print_warnings(name: str, warnings: DataWarnings, has_refused_rows: bool) -
             f"{written}. If the data is wrong, correct the file and import it again. Use `kvorum "
             "delete` to remove any key that should not exist"
         )
-    for field, rows in warnings.left_out.items():
-        what = f"{field!r} was" if field else "the unnamed column was"
+    for column, rows in warnings.left_out.items():
+        what = f"{column!r} was" if column else "the unnamed column was"
         out.note(f"{name}: {what} not imported ({rows:,} row{'' if rows == 1 else 's'})")
 
 
@@ -311,12 +371,13 @@ def _suggest_numbers(imports: list[_FileImport], given: tuple[str, ...]) -> None
         )
 
 
-def _report(imports: list[_FileImport], named: Container[str]) -> None:
+def _report(imports: list[_FileImport], named: Container[str], until: str | None) -> None:
     """Print the outcome of all files. Raises ``CommandFailed`` if any row was rejected.
 
-    ``named`` has the paths that the user gave.
+    ``named`` has the paths that the user gave. After incremental exports, ``until`` is the time
+    up to which the table has all changes.
     """
-    has_rows = any(one.progress.rows for one in imports)
+    has_rows = until is not None or any(one.progress.rows for one in imports)
     total = ImportProgress()
     left_out: Counter[str] = Counter()
     problems: list[dict[str, object]] = []
@@ -327,6 +388,7 @@ def _report(imports: list[_FileImport], named: Container[str]) -> None:
         _print_warnings(file_import.name, file_import.warnings, done.failed > 0)
         total.rows += done.rows
         total.written += done.written
+        total.deleted += done.deleted
         total.expired += done.expired
         total.failed += done.failed
         left_out += file_import.warnings.left_out
@@ -359,6 +421,7 @@ def _report(imports: list[_FileImport], named: Container[str]) -> None:
             "left_out": left_out,
             "doubts": warnings,
         }
+        | ({} if until is None else {"deleted": total.deleted, "imported_until": until or None})
     )
     verdict = "" if total.failed else "partial: " if is_partial else "ok: "
     parts = [f"{verdict}{records_text(total.written)} written"]
@@ -371,6 +434,8 @@ def _report(imports: list[_FileImport], named: Container[str]) -> None:
         parts.append(f"{total.replaced:,} {which}")
     if total.expired:
         parts.append(f"{total.expired:,} had already expired")
+    if until:
+        parts.append(f"{total.deleted:,} deleted; the table has all changes until {until}")
     out.line("; ".join(parts))
     if total.failed:
         count = f" (and {total.failed - 1:,} more)" if total.failed > 1 else ""

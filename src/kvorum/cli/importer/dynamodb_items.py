@@ -40,6 +40,7 @@ BATCH_ITEMS: Final = 100
 BATCH_BYTES: Final = 48 << 10
 ROWS_PER_ROUND: Final = 400  # The number of rows that are split into batches and sent together.
 BATCHES_IN_FLIGHT: Final = 4
+DELETES_IN_FLIGHT: Final = 100
 _ION: Final = re.compile(r"\s*(?:\$ion_1_0|\{\s*Item\s*:)")
 _object: Final = Decoder(dict[str, Raw]).decode
 _list: Final = Decoder(list[Raw]).decode
@@ -215,6 +216,32 @@ class ItemReader:
         return {"NULL": True} if is_missing else {"N": word}
 
 
+class Deletion(Row):
+    """A row that deletes an item. Its only value is the item's key in DynamoDB JSON."""
+
+
+class ChangeReader(ItemReader):
+    """Reads a data file of an incremental export, which has the last change of each item."""
+
+    @override
+    def rows(
+        self, lines: Iterator[str], kind: FormatName | None, escape: Escape | None = None
+    ) -> Iterator[Row | BadRow]:
+        for record in read_documents(lines, self._warnings, lambda document: [document]):
+            yield record if isinstance(record, BadRow) else self._change(*record)
+
+    def _change(self, line: int, fields: Fields) -> Row | BadRow:
+        try:
+            # A delete has no new image, with either view type.
+            image: Fields = {**_object(fields.get("NewImage") or fields["Keys"])}
+        except (KeyError, DecodeError):
+            return BadRow(line, "a change must have the object Keys, and may have a NewImage")
+        row = self._row(line, image)
+        if isinstance(row, BadRow) or "NewImage" in fields:
+            return row
+        return Deletion(line, row.key, row.sort_key, row.values)
+
+
 def _is_expiry(json: bytes) -> bool:
     """Return whether an attribute value makes its item expire, or clearly asks for no expiry."""
     match msgspec.json.decode(json):
@@ -278,7 +305,10 @@ class ItemWriter(RowWriter):
                 # Cancel the retry of an earlier row with the same key, because that retry would
                 # overwrite this newer row.
                 del refused[key]
-            batches = list(_batches(latest.values()))
+            deletions = [row for row in latest.values() if isinstance(row, Deletion)]
+            for row, error in self._delete(deletions) if deletions else ():
+                refused[row.key, row.sort_key] = row, error
+            batches = list(_batches(row for row in latest.values() if type(row) is Row))
             requests = [self._batch_request(batch) for batch in batches]
             responses = self._client.runtime.run_many(requests, True, BATCHES_IN_FLIGHT)
             for batch, response in zip(batches, responses, strict=True):
@@ -286,19 +316,36 @@ class ItemWriter(RowWriter):
                     refused[row.key, row.sort_key] = row, error
         return list(refused.values())
 
+    def _delete(self, rows: list[Deletion]) -> list[RefusedRow]:
+        keys = [self._request | {"Key": Raw(row.values[0].data)} for row in rows]
+        requests = [DynamoRequest("DeleteItem", key, new_call_id()) for key in keys]
+        responses = self._client.runtime.run_many(requests, True, DELETES_IN_FLIGHT)
+        return self._count_outcomes([*rows], [self._body(response) for response in responses])
+
+    @override
+    def _count(self, row: Row) -> None:
+        if isinstance(row, Deletion):
+            self.done.deleted += 1
+        else:
+            super()._count(row)
+
+    def _body(self, response: Any) -> bytes | KvorumError:
+        if isinstance(response, KvorumError):
+            return response
+        try:
+            return body_of(response, self._request["TableName"])
+        except KvorumError as error:
+            return error
+
     def _batch_request(self, batch: list[Row]) -> DynamoRequest:
         items = [Raw(row.values[0].data) for row in batch]
         return DynamoRequest("LoadItems", self._request | {"Items": items}, new_call_id())
 
     def _outcomes(self, response: Any, count: int) -> list[KvorumError | None]:
         """Return None or an error for each item of a batch."""
-        if isinstance(response, KvorumError):
-            return [response] * count
-        name = self._request["TableName"]
-        try:
-            documents = msgspec.json.decode(body_of(response, name))
-        except KvorumError as error:
-            return [error] * count
+        if isinstance(body := self._body(response), KvorumError):
+            return [body] * count
+        name, documents = self._request["TableName"], msgspec.json.decode(body)
         return [None if document is None else error_of(document, name) for document in documents]
 
 

@@ -6,10 +6,33 @@ from typing import Final
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.cli.importer.aws_export import MANIFEST, MARKERS, AwsExport
+from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import listed
 from kvorum.errors import SettingsInvalid
 
 SUFFIXES: Final = (".json", ".jsonl", ".ndjson", ".csv", ".ion")
+
+
+def exports_in(names: list[str]) -> list[AwsExport]:
+    """Return the exports in the named folders, or none if anything else is named too."""
+    found: dict[Path, list[AwsExport]] = {}
+    for name in names:
+        with using(name):
+            found[Path(name)] = [*map(AwsExport, _export_folders(Path(name)))]
+    exports = [export for inside in found.values() for export in inside]
+    # A pattern such as AWSDynamoDB/* also names the data folder of incremental exports.
+    shared = {export.folder.parent / "data" for export in exports}
+    return exports if all(inside or path in shared for path, inside in found.items()) else []
+
+
+def _export_folders(folder: Path) -> list[Path]:
+    return sorted({file.parent for file in folder.rglob("*") if file.name in MARKERS})
+
+
+def _full_export(folder: Path) -> AwsExport:
+    if (export := AwsExport(folder)).is_incremental:
+        raise SettingsInvalid(f"{folder}: {INCREMENTAL_EXPORT}")
+    return export
 
 
 def data_files(names: list[str]) -> list[str]:
@@ -40,7 +63,7 @@ def _export_around(folder: Path) -> Path | None:
 
 
 def _verify_named_files(folder: Path, named: set[Path]) -> None:
-    export = AwsExport(folder)
+    export = _full_export(folder)
     if all(file in named or not file.exists() for file in export.files):
         export.verify()  # A pattern such as data/*.gz stands for the whole export.
     elif chosen := sorted(named & export.files.keys()):
@@ -50,14 +73,14 @@ def _verify_named_files(folder: Path, named: set[Path]) -> None:
 
 
 def _files_in(folder: Path) -> list[Path]:
-    exports = sorted({file.parent for file in folder.rglob("*") if file.name in MARKERS})
+    exports = _export_folders(folder)
     if len(exports) > 1:
         raise SettingsInvalid(
             f"{folder} contains several DynamoDB exports; specify one of them: "
             f"{listed([*map(str, exports)])}"
         )
     if export_folder := exports[0] if exports else _export_around(folder):
-        export = AwsExport(export_folder)
+        export = _full_export(export_folder)
         export.verify()
         return list(export.files)
     inner = folder / "data"

@@ -24,7 +24,10 @@ _TYPES: Final = {
 _MONGO_TEXT: Final = ("$oid", "$date", "$symbol")
 _MONGO_NUMBER: Final = ("$numberInt", "$numberLong", "$numberDouble", "$numberDecimal")
 JSON_NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?")
-INCREMENTAL_EXPORT: Final = "incremental exports are not supported; import a full export instead"
+INCREMENTAL_EXPORT: Final = (
+    "an incremental export can be imported only into a DynamoDB table, by naming the folder with "
+    "its manifests"
+)
 _PUTS: Final = re.compile(rb'\[\s*\{\s*"PutRequest"')
 _object: Final = Decoder(dict[str, Raw]).decode
 _list: Final = Decoder(list[Raw]).decode

@@ -66,11 +66,12 @@ class ImportProgress(msgspec.Struct):
     failed: int = 0
     problems: list[tuple[int, str]] = []  # The line and cause of the first few failed rows.
     rows: int = 0  # The number of rows that were read.
+    deleted: int = 0  # The number of deletes of an incremental export that were applied.
 
     @property
     def replaced(self) -> int:
         """The number of rows that were replaced by a later row with the same key."""
-        return max(0, self.rows - self.written - self.expired - self.failed)
+        return max(0, self.rows - self.written - self.deleted - self.expired - self.failed)
 
 
 class ClusterFailed(CommandFailed):
