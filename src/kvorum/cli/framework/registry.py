@@ -144,6 +144,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             {"get": "kvorum.cli.data.trace:trace_get", "put": "kvorum.cli.data.trace:trace_put"},
             "Trace one request through the cluster",
         ),
+        "dynamodb compare": Command(
+            "kvorum.cli.compare.command:compare",
+            "Compare two DynamoDB tables, in AWS, in kvorum or at any other endpoint.",
+        ),
     },
     "React to changes": {
         "watch": Command(

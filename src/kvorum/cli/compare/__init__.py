@@ -1,0 +1,1 @@
+"""``kvorum dynamodb compare``, which compares two DynamoDB tables at any endpoints."""

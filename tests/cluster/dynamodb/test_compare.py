@@ -1,0 +1,218 @@
+"""``kvorum dynamodb compare`` between two tables of a real node.
+
+``KVORUM_TEST_ITEMS`` sets the number of items among which differences are planted.
+"""
+
+import json
+import os
+import time
+from contextlib import closing
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from kvorum.cli.compare import items, remote_table
+from kvorum.cli.compare.remote_table import RemoteTable
+from tests.cluster.dynamodb.test_incremental_import import node  # noqa: F401
+from tests.cluster.dynamodb.test_tools import api_at
+from tests.support.command_line import kvorum
+from tests.support.fakes.dynamodb import index, table
+from tests.support.mentions import assert_mentions
+
+ITEMS = int(os.environ.get("KVORUM_TEST_ITEMS", "1200"))
+NUMBERS = count()
+
+
+def key(number):
+    return {"id": {"B": b"\xff%d" % (number % 7)}, "at": {"N": str(number)}}
+
+
+def item(number, **attributes):
+    return key(number) | {"n": {"N": "1"}, "tags": {"SS": ["a", "b"]}} | attributes
+
+
+class Pair:
+    """A source and a target, each with an index and a time to live."""
+
+    def __init__(self, api):
+        self.api, self.url = api, api.meta.endpoint_url
+        self.source, self.target = self.create(), self.create()
+
+    def create(self, key="id:B at:N", indexes=None, expiry="expires"):
+        name, indexes = f"table{next(NUMBERS)}", indexes or [index("by-state", "state")]
+        self.api.create_table(**table(name, key, "state", GlobalSecondaryIndexes=indexes))
+        if expiry:
+            specification = {"Enabled": True, "AttributeName": expiry}
+            self.api.update_time_to_live(TableName=name, TimeToLiveSpecification=specification)
+        return name
+
+    def put(self, name, *items):
+        for start in range(0, len(items), 25):
+            puts = [{"PutRequest": {"Item": one}} for one in items[start : start + 25]]
+            assert not self.api.batch_write_item(RequestItems={name: puts})["UnprocessedItems"]
+
+    def run(self, *options):
+        ends = f"--source {self.url} --source-profile a --target {self.url} --target-profile b"
+        defaults = f"--target-table {self.target} --wait 0 --rate 1000000"
+        return kvorum("dynamodb", "compare", self.source, *f"{ends} {defaults}".split(), *options)
+
+    def compare(self, *options):
+        """Return the findings and the summary, after checking the exit code."""
+        result = self.run("--json", *options)
+        *findings, summary = map(json.loads, result.out.splitlines())
+        assert result.code == (summary["outcome"] == "different")
+        return findings, summary
+
+
+@pytest.fixture
+def pair(node, tmp_path, monkeypatch):  # noqa: F811
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    keys = "aws_access_key_id = any\naws_secret_access_key = any\n"
+    profiles = {"a": keys, "b": keys, "empty": ""}
+    text = "".join(f"[profile {name}]\nregion = eu-west-1\n{it}" for name, it in profiles.items())
+    Path(tmp_path, "config").write_text(text)
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    with closing(api_at(str(node.dynamodb).rpartition(":")[2])) as api:
+        yield Pair(api)
+
+
+def kinds(findings):
+    return {int(one["key"]["at"]["N"]): (one["kind"], *one["attributes"]) for one in findings}
+
+
+@pytest.mark.timeout(120 + ITEMS // 20)
+def test_one_planted_difference_of_each_kind_is_found(pair):
+    pair.target = pair.create(expiry="")
+    pair.put(pair.source, *map(item, range(1, ITEMS + 1)))
+    pair.put(pair.target, *map(item, range(2, ITEMS + 1)))
+    now = int(time.time())
+    planted = {
+        2: (item(2, n={"N": "1.0000000000000000000000000000000000001"}), ("different", "n")),
+        3: (item(3, n={"S": "1"}), ("different", "n")),
+        4: (item(4, tags={"SS": ["a"]}), ("different", "tags")),
+        5: (item(5, more={"NULL": True}), ("different", "more")),
+        6: (key(6), ("different", "n", "tags")),
+        -1: (item(-1), ("extra",)),
+        -2: (item(-2, expires={"N": str(now - 60)}), ("expired",)),
+        -3: (item(-3, expires={"N": str(now + 86_400)}), ("extra",)),
+        -4: (item(-4, expires={"N": "5"}), ("extra",)),  # DynamoDB ignores such an old time.
+    }
+    pair.put(pair.target, *(one for one, _ in planted.values()))
+    (definition, *findings), summary = pair.compare()
+    assert (definition["part"], definition["target"]) == ("time to live", None)
+    assert kinds(findings) == {1: ("missing",)} | {at: kind for at, (_, kind) in planted.items()}
+    assert summary == {
+        "outcome": "different",
+        "complete": True,
+        "scanned": {"source": ITEMS, "target": ITEMS + 3},
+        "definition": 1,
+        "missing": 1,
+        "extra": 3,
+        "different": 5,
+        "expired": 1,
+        "changing": 0,
+    }
+
+
+def test_definitions_are_compared_and_other_keys_end_the_comparison(pair):
+    pair.put(pair.source, item(1))
+    indexes = [index("by-state", "state", ProjectionType="KEYS_ONLY"), index("other", "state")]
+    pair.target = pair.create("id:B at:S", indexes)
+    findings, summary = pair.compare()
+    assert [one["part"] for one in findings] == [
+        "key",
+        "global index by-state",
+        "global index other",
+    ]
+    assert not summary["complete"]
+
+
+def before_each_read(monkeypatch, name, action):
+    get = RemoteTable.get
+
+    def get_after_action(self, *arguments):
+        if self.description["TableName"] == name:
+            action()
+        return get(self, *arguments)
+
+    monkeypatch.setattr(RemoteTable, "get", get_after_action)
+
+
+def test_changes_that_reach_the_target_late_are_no_differences(pair, monkeypatch):
+    pair.put(pair.source, item(1, n={"N": "2"}), item(2))
+    pair.put(pair.target, item(1), item(3))
+    late = {
+        3: lambda: pair.put(pair.target, item(1, n={"N": "2"}), item(2)),
+        6: lambda: pair.api.delete_item(TableName=pair.target, Key=key(3)),
+    }
+    reads = count(1)
+    before_each_read(monkeypatch, pair.target, lambda: late.pop(next(reads), list)())
+    assert (pair.compare("--wait", "100")[1]["outcome"], late) == ("equal", {})
+
+
+@pytest.mark.parametrize(
+    ("lag", "wait", "outcome"), [(1, 100, "equal"), (1000, 3, "changing"), (None, 1, "different")]
+)
+def test_item_that_never_rests_differs_only_if_the_target_does_not_follow(
+    pair, monkeypatch, lag, wait, outcome
+):
+    versions = count(2)
+
+    def write():
+        version = next(versions)
+        pair.put(pair.source, item(1, n={"N": str(version)}))
+        if lag:
+            pair.put(pair.target, item(1, n={"N": str(version - lag)}))
+
+    pair.put(pair.target, item(1))
+    write()
+    before_each_read(monkeypatch, pair.source, write)
+    assert pair.compare("--wait", str(wait))[1]["outcome"] == outcome
+
+
+def test_differences_are_reported_during_the_scan_up_to_the_limit(pair, monkeypatch):
+    monkeypatch.setattr(items, "SUSPECTS_MAX", 10)
+    monkeypatch.setattr(remote_table, "SCAN_ITEMS_MAX", 10)
+    pair.put(pair.source, *map(item, range(120)))
+    findings, summary = pair.compare("--limit", "5")
+    assert (len(findings), summary["scanned"]["source"], summary["complete"]) == (5, 10, False)
+    assert len(kinds(pair.compare("--limit", "0")[0])) == 120
+    assert_mentions(pair.run("--limit", "1").out, "missing in the target", '"at"', "1 difference")
+
+
+def test_rate_limits_the_reads(pair):
+    for name in (pair.source, pair.target):
+        pair.put(name, *map(item, range(30)))
+    began = time.monotonic()
+    assert "the tables are equal" in pair.run("--rate", "20").out
+    assert time.monotonic() - began >= (2 * 30 - 20) / 20
+
+
+def test_unprocessed_keys_are_read_again_and_are_not_missing(pair):
+    for name in (pair.source, pair.target):  # One response cannot hold more than 16 MB.
+        for number in range(45):
+            pair.put(name, item(number, text={"S": "x" * 400_000}))
+    keys = [*map(key, range(45))]
+    assert pair.api.batch_get_item(RequestItems={pair.target: {"Keys": keys}})["UnprocessedKeys"]
+    assert len(list(RemoteTable(pair.api, pair.target, 1000).get(keys))) == 45
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "named"),
+    [
+        ("--target-profile unknown", 2, "unknown"),
+        ("--source-profile empty", 2, "no credentials"),
+        ("--target localhost", 2, "--target"),
+        ("--target-table missing", 1, "ResourceNotFoundException"),
+        ("--target-table {source}", 2, "same table"),
+    ],
+)
+def test_wrong_argument_is_named(pair, monkeypatch, options, code, named):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "not of a profile")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "any")
+    result = pair.run(*options.format(source=pair.source).split())
+    assert (result.code, named in result.err) == (code, True), result.err
