@@ -42,6 +42,7 @@ nav:
       - Redis commands: redis.md
       - DynamoDB API: dynamodb.md
       - Testing DynamoDB programs: dynamodb-testing.md
+      - Move a live DynamoDB table: dynamodb-migration.md
       - Vector search: vector-search.md
       - Import and export: import.md
       - Testing with failures: testing.md

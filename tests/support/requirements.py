@@ -138,6 +138,7 @@ CHECKS: dict[str, Check] = {
     "fuse": _runs("pkg-config fuse3", "test -w /dev/fuse"),
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
+    "aws-cli": _runs("aws --version"),
     "node": _runs("node --version"),
     "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
     "event-source-replacements": _runs(f"test -d {NODE_MODULES}/event-source-polyfill"),

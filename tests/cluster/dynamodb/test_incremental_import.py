@@ -110,7 +110,8 @@ def target(node, monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "names", [["exports"], [f"exports/AWSDynamoDB/{name}" for name in ("a", "b", "c", "data", "empty")]]
+    "names",
+    [["exports"], [f"exports/AWSDynamoDB/{name}" for name in ("a", "b", "c", "data", "empty")]],
 )
 def test_exports_are_applied_in_the_order_of_their_periods(target, names):
     result = target.load(FULL, FIRST, SECOND, period("empty", 2, 3), names=names)
