@@ -125,6 +125,7 @@ def test_renewal_of_a_held_lock_ends_with_the_cluster_and_reports_no_loss() -> N
         assert lock.acquire(blocking=False)
         (renewal,) = set(threading.enumerate()) - before
     renewal.join()
+    lock.release()  # A fixture may do this after the cluster has ended.
     assert not losses
 
 
