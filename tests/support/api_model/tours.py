@@ -29,7 +29,8 @@ HTTP_KINDS = (
 COMMAND_KINDS = (
     *HTTP_KINDS, "add", "use_key_commands", "add_to_hex_key", "import_foreign_files",
     "export_some_keys", "undo_some_keys", "resume_feed", "resume_consumer", "resume_trigger",
-    "trigger_with_batches", "retry_failing_change", "choose_dead_letters",
+    "trigger_with_batches", "retry_failing_change", "wait_for_failing_change",
+    "choose_dead_letters",
 )  # fmt: skip
 
 
