@@ -9,7 +9,7 @@ A *segment* is a run of partitions with the same owners. The rules follow those 
 - Fallback nodes are not asked, because they lack all but the latest writes. With fewer than ``r``
   owners, the listing fails unless another region stands in, or the client accepts a partial result.
 - An atomic table needs a majority of voting owners in the primary region, or else all its owners,
-  as an election does.
+  as an election does. They need not have caught up after a crash (``health/synced_writes.py``).
 
 If only some owners have a value for a key, the node reads the key with a get, which tells a new key
 from a deleted one. On an atomic table, a majority of the owners also report the keys of their

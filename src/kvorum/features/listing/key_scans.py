@@ -16,7 +16,7 @@ from kvorum.features.listing.local_replica import (
     partitions_between,
     pending_keys,
     pending_writes,
-    standing_of,
+    standing_for_table,
 )
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.liveness import is_live
@@ -192,7 +192,7 @@ class KeyScans(Task):
         result.pending += pending_keys(pending, query.prefix, start, result.end)
         # A partition can move away, or lose its records, between any two chunks.
         partitions = partitions_between(core.ring, start, result.end)
-        standing = standing_of(core, partitions, query.epoch)
+        standing = standing_for_table(core, query.table_id, partitions, query.epoch)
         if pending.unknown and not pending.unknown.isdisjoint(partitions):
             standing = min(standing, Standing.CATCHING_UP)
         result.standing = min(result.standing, standing)

@@ -6,6 +6,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.stored_record import partition_key_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import PendingWrites
+from kvorum.protocol.health.synced_writes import has_synced_writes
 from kvorum.wire.messages.listing import KeyPair, Standing
 
 
@@ -30,6 +31,21 @@ def standing_of(core: Core, numbers: range, epoch: int) -> Standing:
     if max(core.partitions.epochs[numbers.start : numbers.stop]) > epoch:
         return Standing.UNUSABLE
     return min(map(core.partitions.standing, numbers))
+
+
+def standing_for_table(core: Core, table_id: bytes, numbers: range, epoch: int) -> Standing:
+    """Like ``standing_of``, for a scan that also reports the table's pending writes.
+
+    For an atomic table, such a scan is complete on a replica that has merely crashed.
+    """
+    standing = standing_of(core, numbers, epoch)
+    if standing is not Standing.CATCHING_UP:
+        return standing
+    table, behind = core.registry.live(table_id), core.partitions.behind
+    if table is None or table.resolution != Resolution.ATOMIC:
+        return standing
+    is_complete = all(has_synced_writes(core, number) for number in numbers if behind[number])
+    return Standing.COMPLETE if is_complete else standing
 
 
 def damaged_keys(core: Core, table_id: bytes, start: bytes, end: bytes) -> list[bytes]:
