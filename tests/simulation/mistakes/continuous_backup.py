@@ -53,7 +53,7 @@ def node_does_not_drain(patch):
 
 
 def counts_undrained_nodes(patch):
-    patch.setattr(rules, "is_drained", lambda answer, partition: True)
+    patch.setattr(rules, "undrained_partitions", lambda answer: set())
 
 
 def tolerates_w_missing_nodes(patch):

@@ -121,6 +121,7 @@ class FakeCluster:
             "receiving": [],
             "stalled": [],
             "unreachable_owners": [],
+            "catch_up_awaits": [],
             "unwritable": [],
             "limited_by": "",
             "paused": [],

@@ -46,6 +46,7 @@ from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import entries_of, holders, primary_region_of, region_name
 from kvorum.model.cluster.topology import PartitionEntry, Topology
 from kvorum.model.cluster.topology_history import last_state
+from kvorum.wire.messages.backup_log import LogAnswer
 
 MAJORITY: Final = 0  # Stands for the write quorum of atomic tables.
 
@@ -113,8 +114,18 @@ def can_improve(base: Base, poll: Poll) -> bool:
         if not _is_moving(poll.topology) or failures > 1:
             return True
     return any(
-        member in base.unread or not rules.is_present(member, base, poll) for member in poll.answers
+        _can_read_more(base, member, answer) or not rules.is_present(member, base, poll)
+        for member, answer in poll.answers.items()
     )
+
+
+def _can_read_more(base: Base, member: int, answer: LogAnswer) -> bool:
+    """A node that is still catching up after its crash has nothing to add to a base that read it.
+
+    That can last until another node returns, and each new base may be a full copy.
+    """
+    still_restarted = {*base.restarted.get(member, ())}.intersection(answer.restarted)
+    return not still_restarted.issuperset(base.unread.get(member, ()))
 
 
 def _is_moving(topology: Topology) -> bool:
@@ -142,6 +153,7 @@ class _Absences(NamedTuple):
 
     missing: dict[int, GapCause]  # Their logs are not complete.
     unread: dict[int, set[int]]  # The partitions that the base has not read from each.
+    unread_atomic: dict[int, set[int]]  # Those that it has not even read for atomic tables.
     undrained: dict[int, set[int]]  # The partitions whose Raft logs each has not applied.
 
     def lacking(self, partition: int) -> set[int]:
@@ -240,12 +252,13 @@ class Coverage:
 
 def _absences_at(base: Base, poll: Poll) -> _Absences:
     unread = {member: set(partitions) for member, partitions in base.unread.items()}
+    unread_atomic = {each: unread[each].difference(base.restarted.get(each, ())) for each in unread}
     undrained = {
-        member: {partition for partition in pending if not rules.is_drained(answer, partition)}
+        member: pending
         for member, answer in poll.answers.items()
-        if (pending := (*answer.undrained, *answer.behind))
+        if (pending := rules.undrained_partitions(answer))
     }
-    return _Absences(_missing_members(base, poll), unread, undrained)
+    return _Absences(_missing_members(base, poll), unread, unread_atomic, undrained)
 
 
 def _members_with(partition: int, partitions_of: dict[int, set[int]]) -> set[int]:
@@ -256,7 +269,7 @@ def _lacking_voters(
     replicas: _Replicas, absences: _Absences, machines: MachineHistory, poll: Poll
 ) -> set[int] | None:
     """Return the absent members if they may be the only ones with an atomic write."""
-    lacking = absences.lacking(replicas.partition)
+    lacking = absences.missing.keys() | _members_with(replicas.partition, absences.unread_atomic)
     unusable = lacking | _members_with(replicas.partition, absences.undrained)
     absent, size = replicas.voters & unusable, replicas.owners // 2 + 1
     if len(absent) >= size and _owners_suffice(poll, replicas.partition, unusable):
@@ -292,11 +305,14 @@ def _verdict(
         | absences.missing
     )
     failed = {each.quorum for each in short}
-    known = [base.members[member] for member in blamed if member in base.members]
+    # The nodes that wait for a missing one after their crash are not missing themselves.
+    waiting = {member for member in base.restarted if member in poll.answers}
+    named = blamed - (waiting - absences.missing.keys()) or blamed
+    known = [base.members[member] for member in named if member in base.members]
     has_regions = len({region for _, region in base.members.values()}) > 1
     return Verdict(
         base.id,
-        min([causes[member] for member in blamed], key=list(GapCause).index),
+        min([causes[member] for member in named], key=list(GapCause).index),
         tuple(sorted(name for name, _ in known)),
         tuple(sorted({region_name(region) for _, region in known if has_regions})),
         len({each.partition for each in short}) or poll.topology.ring_size,

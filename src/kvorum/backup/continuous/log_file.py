@@ -106,6 +106,8 @@ class Base(msgspec.Struct):
     # For the members that have left after handing over their data, an epoch that lacks them.
     left_by: dict[int, int] = {}
     machines: MachineHistory | None = None  # None if each node has had a machine of its own.
+    # The part of ``unread`` that the base has read for atomic tables, from nodes that had crashed.
+    restarted: dict[int, list[int]] = {}
 
 
 class Verdict(msgspec.Struct, frozen=True):

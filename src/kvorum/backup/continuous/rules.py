@@ -25,9 +25,12 @@ def base_precedes(base: Base, point: "Poll") -> bool:
     return base.first_point <= point.number
 
 
-def is_drained(answer: LogAnswer, partition: int) -> bool:
-    """Rule 4: a node counts for atomic tables only if it has applied its Raft log."""
-    return partition not in answer.undrained and partition not in answer.behind
+def undrained_partitions(answer: LogAnswer) -> set[int]:
+    """Rule 4: a node counts for atomic tables only if it has applied its Raft log.
+
+    It must also have caught up, unless it has merely crashed, which costs no Raft entry.
+    """
+    return {*answer.undrained} | {*answer.behind}.difference(answer.restarted)
 
 
 def is_present(member: int, base: Base, point: "Poll") -> bool:

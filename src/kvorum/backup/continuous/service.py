@@ -284,7 +284,8 @@ class ContinuousBackup:
         base = self._new_base
         assert base is not None
         base.id = replace(base.id, name=backup.path.name)
-        base.unread, base.first_point = backup.unread, self._follower.next_number
+        base.unread, base.restarted = backup.unread, backup.restarted
+        base.first_point = self._follower.next_number
         self._coverage.bases.append(base)
 
     def _drop_bases(self, unusable: dict[BaseId, BackupDamaged]) -> None:

@@ -405,6 +405,7 @@ class Timeline:
             snapshot_at=ended.isoformat(),
             partitions_short=0 if is_unaffected else verdict.partitions,
             missing_regions=[] if is_unaffected else list(verdict.regions),
+            complete_tables=[] if is_unaffected else [*map(bytes.hex, verdict.complete_tables)],
             # A restore derives its temporary table names from this, so each point needs its own.
             checksum=f"{base.checksum}/{point.number}/{point.ended_us}",
         )

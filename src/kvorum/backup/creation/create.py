@@ -1,6 +1,6 @@
 """Creates a backup of a cluster: first all partitions, then table settings, then the manifest."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime, timedelta
 from itertools import chain
@@ -22,7 +22,7 @@ from kvorum.backup.damage import REPAIR_REQUEST, intact_snapshots
 from kvorum.backup.formats.data_file import BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.formats.index_file import unpack_index
 from kvorum.backup.formats.leaf_index import LeafIndex
-from kvorum.backup.formats.manifest import FORMAT, Manifest
+from kvorum.backup.formats.manifest import FORMAT, Manifest, atomic_table_ids
 from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.repository import Backup, BackupRepository, Clock, now_in_utc
 from kvorum.backup.stores.files import is_full
@@ -33,7 +33,7 @@ from kvorum.client.inspection_results import answers_in
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
-from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
@@ -45,6 +45,7 @@ class NewBackup(NamedTuple):
     manifest: Manifest
     # For each member, the partitions whose records or hints could not be read from it.
     unread: dict[int, list[int]]
+    restarted: dict[int, list[int]]  # Those of them that were read for atomic tables.
 
 
 def make_backup(
@@ -87,9 +88,9 @@ def copy_cluster(
 ) -> NewBackup:
     """Make a one-time backup with ``cut``, or else the base for the log from ``first_log_file``."""
     started_at = _format_timestamp(now())
-    statuses = answers_in(client.statuses()).values()
-    hints = sum(status.hints for status in statuses)
-    surveyor = Surveyor(client, allow_incomplete)
+    hints = sum(status.hints for status in answers_in(client.statuses()).values())
+    surveyor = Surveyor(client, allow_incomplete, is_base=first_log_file > 0)
+    primary = _primary_of(client.topology)
     catalog = surveyor.catalog
     cluster = client.topology.cluster_id.hex()
     with closing(BackupRepository(folder, cluster, now)) as target, _new_data_file(target) as data:
@@ -115,9 +116,11 @@ def copy_cluster(
                 client, surveyor, file, chain(known, saved), aliases, read, progress, has_log
             ).copy_all()
             snapshots = LeafIndex(leaf for copy in copies for leaf in unpack_index(copy.packed))
-            unread = _unread_partitions(copies)
+            unread = _by_member(copy.unread for copy in copies)
+            restarted = _by_member(copy.restarted for copy in copies)
             if cut is not None:
-                snapshots = cut.finish(snapshots, unread, read, file)
+                is_incomplete = any(copy.lacking for copy in copies)
+                snapshots = cut.finish(snapshots, unread, restarted, is_incomplete, read, file)
                 if cut.lost_nodes:
                     history.losses.append(LossBeforeBackup(data.stem, now(), cut.lost_nodes))
                 history.save(target.store)
@@ -170,19 +173,34 @@ def copy_cluster(
             manifest.partitions_moving = 0
             manifest.tables = cut.point.catalog.tables
             manifest.table_limits = cut.point.catalog.table_limits
+        manifest.complete_tables = _complete_tables(manifest, copies, primary, topology)
         renumbered = (snapshot._replace(file=used.index(snapshot.file)) for snapshot in snapshots)
         path = target.finish(file.path, manifest, renumbered)
         if needs_repair:
             target.store.delete(REPAIR_REQUEST)
-        return NewBackup(path, manifest, unread)
+        return NewBackup(path, manifest, unread, restarted)
 
 
-def _unread_partitions(copies: list[PartitionBackup]) -> dict[int, list[int]]:
-    unread: dict[int, list[int]] = {}
-    for partition, copy in enumerate(copies):
-        for member in sorted(copy.unread):
-            unread.setdefault(member, []).append(partition)
-    return unread
+def _by_member(members_of_partitions: Iterable[set[int]]) -> dict[int, list[int]]:
+    partitions: dict[int, list[int]] = {}
+    for partition, members in enumerate(members_of_partitions):
+        for member in sorted(members):
+            partitions.setdefault(member, []).append(partition)
+    return partitions
+
+
+def _complete_tables(
+    manifest: Manifest, copies: list[PartitionBackup], first_primary: str, topology: Topology
+) -> list[str]:
+    """Return the tables that have all their writes although the backup is incomplete."""
+    if manifest.is_complete or _primary_of(topology) != first_primary:
+        return []
+    has_atomic_writes = all(copy.has_atomic_writes for copy in copies)
+    return atomic_table_ids(manifest.tables) if has_atomic_writes else []
+
+
+def _primary_of(topology: Topology) -> str:
+    return primary_region_of(topology.members, topology.voters)
 
 
 def _regions_with_unknown_tables(catalog: Catalog, topology: Topology) -> list[str]:

@@ -55,6 +55,9 @@ class PartitionBackup(NamedTuple):
     lacking: list[str]  # The regions whose acknowledged writes may be missing.
     is_moving: bool  # Whether the partition changed too often for a point-in-time copy.
     unread: set[int]  # The members whose records or hints may be missing.
+    # Those of ``unread`` that had crashed, and whose writes to atomic tables were read.
+    restarted: set[int]
+    has_atomic_writes: bool  # Whether the copy has all writes to atomic tables.
 
 
 class _Records(NamedTuple):
@@ -62,6 +65,7 @@ class _Records(NamedTuple):
 
     snapshots: SnapshotsByLeaf
     members: set[int]  # The intact members whose records the snapshots cover.
+    for_atomic: set[int]  # The same members, and those that are covered only for atomic tables.
     first: Survey
     last: Survey
     is_moving: bool
@@ -149,6 +153,8 @@ class PartitionCopier:
                     records.is_moving,
                     records.last.unread(records.members, hints[number].members)
                     | {member.id for member in members if member.region in leaving},
+                    set() if leaving else records.for_atomic - records.members,
+                    not leaving and records.last.has_atomic_writes(records.for_atomic),
                 )
             if not partitions:
                 break
@@ -184,8 +190,8 @@ class PartitionCopier:
         return results
 
     def _finish(self, partition: int, copy: PartitionCopy, is_moving: bool) -> _Records:
-        snapshots, members = copy.result()
-        if not members and copy.is_unreadable:
+        snapshots, members, for_atomic = copy.result()
+        if not for_atomic and copy.is_unreadable:
             raise CommandFailed(
                 f"the records of partition {partition} could not be read from any owner "
                 f"({self._surveyor.last_error}); run the same command again"
@@ -195,7 +201,7 @@ class PartitionCopier:
         for snapshot in sorted(snapshots):
             if snapshot.rows:
                 by_leaf.setdefault(snapshot.leaf, []).append(snapshot)
-        return _Records(by_leaf, members, copy.surveys[0], copy.surveys[-1], is_moving)
+        return _Records(by_leaf, members, for_atomic, copy.surveys[0], copy.surveys[-1], is_moving)
 
     def _copy_leaves(self, missing: dict[int, list[int]], copies: dict[int, PartitionCopy]) -> None:
         """Copy the given leaves of each member."""

@@ -4,6 +4,9 @@ A leaf can change between the response with its hash and the read. The snapshot 
 hash, but it is a **successor** of the reported state: it has all that state's writes. A leaf with
 a damaged record also yields another hash, so a snapshot counts as a successor only if its member
 was intact during the read, and afterwards reports that the leaf has really changed.
+
+A member that is catching up after a crash calls all its reads unreliable. They count for atomic
+tables if the surveys before and after the read show that this same process has lost nothing.
 """
 
 from collections import Counter
@@ -28,6 +31,7 @@ class PartitionCopy:
         self._successors: dict[SnapshotId, LeafSnapshot] = {}
         # The remaining attributes are keyed by member and leaf.
         self._requested: dict[tuple[int, int], int] = {}  # The hashes that this round asks for.
+        self._read: set[tuple[int, int]] = set()  # This round's reads.
         self._reliable: set[tuple[int, int]] = set()  # This round's reads from intact members.
         self._latest: dict[tuple[int, int], LeafSnapshot] = {}
         self._failures: Counter[tuple[int, int]] = Counter()
@@ -56,12 +60,19 @@ class PartitionCopy:
                 continue
             if member not in reported:
                 reported[member] = set(self._leaves(survey.hashes.get(member, b"")))
-            is_reliable = member in survey.intact and (member, leaf) in self._reliable
-            if is_reliable and (leaf, wanted) not in reported[member]:
+            if self._is_reliable(member, leaf) and (leaf, wanted) not in reported[member]:
                 self._successors[leaf, wanted] = self._latest[member, leaf]
             else:
                 self._failures[member, leaf] += 1
-        self._requested, self._reliable = {}, set()
+        self._requested, self._read, self._reliable = {}, set(), set()
+
+    def _is_reliable(self, member: int, leaf: int) -> bool:
+        """Return whether a read between the last two surveys has missed no record of its member."""
+        before, after = self.surveys[-2:]
+        if member in before.intact_for_atomic and member in after.intact_for_atomic:
+            is_same_process = before.restarted[member] == after.restarted[member]
+            return is_same_process and (member, leaf) in self._read
+        return member in after.intact and (member, leaf) in self._reliable
 
     def plan_reads(self, region: str) -> list[tuple[int, int]]:
         """Return the member and the leaf for each reported hash that has no snapshot yet."""
@@ -73,6 +84,7 @@ class PartitionCopy:
             key=lambda member: (
                 member not in local,
                 member not in survey.intact,
+                member not in survey.intact_for_atomic,
                 (member + self._partition) % len(local),
             ),
         )
@@ -92,6 +104,7 @@ class PartitionCopy:
 
     def on_read(self, member: int, snapshot: LeafSnapshot, is_reliable: bool) -> None:
         self._latest[member, snapshot.leaf] = snapshot
+        self._read.add((member, snapshot.leaf))
         if is_reliable:
             self._reliable.add((member, snapshot.leaf))
 
@@ -103,7 +116,12 @@ class PartitionCopy:
     @property
     def is_covered(self) -> bool:
         """Whether the copy has all writes that the responding members had when it began."""
-        return len(self.surveys) > 1 and self.result()[1] == self.surveys[-1].hashes.keys()
+        if len(self.surveys) < 2:
+            return False
+        _, covered, for_atomic = self.result()
+        last = self.surveys[-1]
+        # A member that is catching up may finish soon, unless it waits for an unreachable owner.
+        return (for_atomic if last.blocking else covered) == last.hashes.keys()
 
     @property
     def is_unreadable(self) -> bool:
@@ -114,16 +132,23 @@ class PartitionCopy:
         }
         return any(leaf not in read for leaf, _ in reported)
 
-    def result(self) -> tuple[set[LeafSnapshot], set[int]]:
-        """Return the snapshots to merge, and the intact members whose records they cover."""
+    def result(self) -> tuple[set[LeafSnapshot], set[int], set[int]]:
+        """Return the snapshots to merge, and the intact members whose records they cover.
+
+        The third result also has the members that are covered only for atomic tables.
+        """
         snapshots: set[LeafSnapshot] = set()
         covered: set[int] = set()
+        for_atomic: set[int] = set()
         resolved: dict[bytes, list[LeafSnapshot | None]] = {}
         for member, last in self.surveys[-1].hashes.items():
             # The first survey is not used. In that round, a hint may have been delivered after the
             # owner's response, but before the fallback node reported that it has no hints.
-            states = [each.hashes[member] for each in self.surveys[:0:-1] if member in each.intact]
-            for packed in states:
+            later = self.surveys[:0:-1]
+            states = [each for each in later if member in each.intact]
+            states += [each for each in later if member in each.intact_for_atomic]
+            for state in states:
+                packed = state.hashes[member]
                 if packed not in resolved:
                     resolved[packed] = [
                         self._known.get(each) or self._successors.get(each)
@@ -131,7 +156,9 @@ class PartitionCopy:
                     ]
                 found = resolved[packed]
                 if all(found):
-                    covered.add(member)
+                    for_atomic.add(member)
+                    if member in state.intact:
+                        covered.add(member)
                     break
             else:
                 found = [
@@ -139,4 +166,4 @@ class PartitionCopy:
                     for each in self._leaves(last)
                 ]
             snapshots.update(filter(None, found))
-        return snapshots, covered
+        return snapshots, covered, for_atomic

@@ -25,6 +25,7 @@ from kvorum.backup.continuous.replay import replay
 from kvorum.backup.creation.survey import HASHES_TIMEOUT_US
 from kvorum.backup.formats.data_file import DataFile
 from kvorum.backup.formats.leaf_index import LeafIndex
+from kvorum.backup.formats.manifest import atomic_table_ids
 from kvorum.backup.repository import Clock
 from kvorum.backup.scratch import Scratch, ScratchFailed
 from kvorum.client.sync_client import Client
@@ -99,11 +100,13 @@ class SnapshotCut:
         self,
         contents: LeafIndex,
         unread: dict[int, list[int]],
+        restarted: dict[int, list[int]],
+        is_incomplete: bool,
         read: ReadLeaf,
         file: DataFile,
     ) -> LeafIndex:
         """Return the backup's leaves as of one restore point, or unchanged if there is none."""
-        point = self._take_point(unread) if self.failure is None else None
+        point = self._take_point(unread, restarted, is_incomplete) if self.failure is None else None
         release_logs(self._client, self._reader, self._follower.cursors)
         if point is None or self._base is None or self.failure is not None:
             return contents
@@ -119,18 +122,25 @@ class SnapshotCut:
             self.point = point
         return contents
 
-    def _take_point(self, unread: dict[int, list[int]]) -> Poll | None:
+    def _take_point(
+        self, unread: dict[int, list[int]], restarted: dict[int, list[int]], is_incomplete: bool
+    ) -> Poll | None:
         assert self._base is not None
-        self._base.unread, self._base.first_point = unread, self._follower.next_number
+        self._base.unread, self._base.restarted = unread, restarted
+        self._base.first_point = self._follower.next_number
         coverage = Coverage([self._base])
         point = self._poll()
         for _ in range(ATTEMPTS):
             following = self._poll()
-            cause = coverage.judge(point, following).cause
-            if cause is None:
+            verdict = coverage.judge(point, following)
+            if verdict.cause is None:
+                return point
+            # After a crash, the other tables lack writes in any case, and the manifest says so.
+            atomic = {*map(bytes.fromhex, atomic_table_ids(point.catalog.tables))}
+            if is_incomplete and restarted and atomic and atomic.issubset(verdict.complete_tables):
                 return point
             point = following
-        self.failure = cause
+        self.failure = verdict.cause
         return None
 
     def _saved_batches(self) -> Iterator[Batch]:

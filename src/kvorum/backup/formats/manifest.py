@@ -1,8 +1,8 @@
 """The manifest of a backup, which describes what it contains and what may be missing.
 
 In all formats, a manifest may also have the fields ``missing_regions``, ``table_limits``,
-``users``, ``consumers``, ``snapshot_at``, ``no_snapshot_cause``, ``first_log_file`` and
-``clock_lag_seconds``, which are covered by ``full_checksum``.
+``users``, ``consumers``, ``snapshot_at``, ``no_snapshot_cause``, ``first_log_file``,
+``clock_lag_seconds`` and ``complete_tables``, which are covered by ``full_checksum``.
 """
 
 from collections.abc import Iterable, Iterator
@@ -15,7 +15,7 @@ from xxhash import xxh3_128_hexdigest
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import SettingsInvalid
-from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, parse_storage_name
+from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, parse_storage_name, public_names
 from kvorum.model.users import AclRegister
 
 FORMAT_UNCOMPRESSED: Final = 1
@@ -38,6 +38,10 @@ def table_ids_named(tables: list[BackupTable], name: str) -> set[bytes]:
     named = [table for table in tables if name in (table["name"], table["id"])]
     catalogs = [table for table in tables if table["name"] == CATALOG_TABLE]
     return {bytes.fromhex(table["id"]) for table in named or catalogs}
+
+
+def atomic_table_ids(tables: list[BackupTable]) -> list[str]:
+    return [table["id"] for table in tables if table["resolution"] == "atomic"]
 
 
 def is_named(table: BackupTable, name: str) -> bool:
@@ -98,6 +102,8 @@ class Manifest(msgspec.Struct):
     first_log_file: int = 0
     # How far the clock that dated this backup was behind the cluster's. Pruning corrects for it.
     clock_lag_seconds: int = 0
+    # If the backup is incomplete: the ids of the tables that have all their writes nevertheless.
+    complete_tables: list[str] = []
     full_checksum: str = ""  # Checksum of all other fields, including those of future releases.
 
     def sum(self) -> str:
@@ -109,6 +115,21 @@ class Manifest(msgspec.Struct):
     def is_complete(self) -> bool:
         """Whether enough replicas were read in every region to find all acknowledged writes."""
         return not self.partitions_short
+
+    @property
+    def incomplete_tables(self) -> list[str]:
+        """The names of the tables that may lack acknowledged writes."""
+        if self.is_complete:
+            return []
+        complete = set(self.complete_tables)
+        return public_names(table["name"] for table in self.tables if table["id"] not in complete)
+
+    def for_table(self, name: str) -> "Manifest":
+        """Return a manifest that is complete if the table that a user names has all its writes."""
+        ids = {table_id.hex() for table_id in table_ids_named(self.tables, name)}
+        if not (ids and ids.issubset(self.complete_tables)):
+            return self
+        return msgspec.structs.replace(self, partitions_short=0, missing_regions=[])
 
     @property
     def began(self) -> datetime:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from kvorum.api.admin.json_views import counted, duration_text, table_document
 from kvorum.api.admin.status.availability import atomic_outages
 from kvorum.api.admin.status.backup_status import Restorable, restorable_of
+from kvorum.api.admin.status.blocked_catch_up import current_margin
 from kvorum.api.admin.status.capacity import capacities_of
 from kvorum.api.admin.status.consumer_status import (
     Consumer,
@@ -19,18 +20,15 @@ from kvorum.api.admin.status.consumer_status import (
     consumer_state,
     lag_text,
 )
-from kvorum.api.admin.status.fault_tolerance import margin_of
 from kvorum.api.admin.status.hidden_tables import hidden_tables
 from kvorum.api.admin.status.network_partitions import NetworkPartitions
 from kvorum.api.admin.status.node_states import (
     NodeState,
-    available_members,
     commands_of,
     conversion_text,
     coverage_of,
     peers_behind_partitions,
     problems_of,
-    readable_members,
     slow_members,
     states_of,
     status_document,
@@ -68,6 +66,7 @@ from kvorum.errors import TRANSIENT_ERRORS, KvorumError, SettingsInvalid
 from kvorum.model.cluster.machines import machines_of
 from kvorum.model.cluster.regions import HOME, region_name, views_of
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
 from kvorum.storage.stored_keys import Layout
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
@@ -178,13 +177,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
     outages = atomic_outages(topology, statuses, tables)
-    margin = margin_of(
-        topology,
-        tables,
-        available_members(topology, statuses),
-        bool(outages),
-        readable_members(statuses, topology),
-    )
+    margin = current_margin(topology, statuses, tables, bool(outages))
     hidden = hidden_tables(tables)
     extra_fields = {
         "tables": documents,
@@ -232,7 +225,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     _show_consumers(consumers)
     show_disk_space(statuses)
     _show_capacity(topology, statuses)
-    _show_software(statuses)
+    _show_software(statuses, tables)
     if backup := _backup_text(statuses, time()):
         out.line(backup)
     if restorable := restorable_of(statuses):
@@ -357,12 +350,23 @@ def _show_consumers(consumers: list[Consumer] | KvorumError) -> None:
         out.line(Styled(text, YELLOW) if is_failing else text)
 
 
-def _show_software(statuses: Statuses) -> None:
+def _show_software(statuses: Statuses, tables: list[TableDescription]) -> None:
     """Show the versions, engines and layouts, and name the nodes that lack the compiled build."""
     out.line(_software_text(statuses))
     if pure := [name for name, answer in answers_in(statuses).items() if is_pure(answer.software)]:
         out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))
     _show_layouts(statuses)
+    _show_rollback_limit(statuses, tables)
+
+
+def _show_rollback_limit(statuses: Statuses, tables: list[TableDescription]) -> None:
+    # Compatibility with 0.6.0: it numbers the pages of streams wrongly after a timed term.
+    has_timed_terms = any(answer.timed_terms for answer in answers_in(statuses).values())
+    if has_timed_terms and any(is_storage_name(table.name) for table in tables):
+        out.line(
+            "rollback: if you use DynamoDB streams, do not return to 0.6.0 or earlier, because "
+            "timed Raft terms are in use (docs/operate/upgrade.md)"
+        )
 
 
 def _show_layouts(statuses: Statuses) -> None:

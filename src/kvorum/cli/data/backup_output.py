@@ -94,7 +94,11 @@ def verdict_of(manifest: Manifest) -> str:
 
 
 def completeness(manifest: Manifest) -> dict[str, object]:
-    return {"complete": manifest.is_complete, "missing_regions": manifest.missing_regions}
+    return {
+        "complete": manifest.is_complete,
+        "missing_regions": manifest.missing_regions,
+        "incomplete_tables": manifest.incomplete_tables,
+    }
 
 
 def document_of(path: BackupPath, manifest: Manifest) -> dict[str, object]:
@@ -133,6 +137,8 @@ def warn_if_incomplete(path: BackupPath, manifest: Manifest) -> None:
         f"partitions may lack writes that were acknowledged {where} were unreachable or catching "
         "up, or had damaged records"
     )
+    if manifest.complete_tables:
+        text += f". Only these tables are affected: {', '.join(manifest.incomplete_tables)}"
     # Print the warning even if the earlier backups cannot be read.
     with suppress(OSError, SettingsInvalid):
         earlier = [

@@ -109,7 +109,8 @@ def restore(
         elif at is not None:
             ended = local_text(opened.manifest.ended)
             out.note(f"using the backup {opened.path}, which ended at {ended}")
-        warn_if_incomplete(opened.path, opened.manifest)
+        manifest = opened.manifest.for_table(table) if table else opened.manifest
+        warn_if_incomplete(opened.path, manifest)
         warn_if_no_snapshot(opened.manifest)
         if ignore_expiry:
             note_oldest_expiry(opened.manifest)
@@ -129,7 +130,7 @@ def restore(
     out.json(
         {"backup": str(opened.path), "snapshot_at": opened.manifest.snapshot_at}
         | restored._asdict()
-        | completeness(opened.manifest)
+        | completeness(manifest)
         | _users_document(restorer.users)
         | {
             "changed_quorums": {
@@ -138,7 +139,7 @@ def restore(
             }
         }
     )
-    verdict = verdict_of(opened.manifest)
+    verdict = verdict_of(manifest)
     out.line(f"{verdict}: {records_text(restored.records)} in {', '.join(restored.tables)}")
     _show_users(restorer.users)
     for name, (old, new) in restorer.changed_quorums.items():

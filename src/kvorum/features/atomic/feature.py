@@ -257,6 +257,7 @@ class AtomicTables(Feature):
         status.partitions_led = len(self.groups.leaders)
         status.change_bytes = self.groups.retention.size_bytes
         status.logs_behind = self.groups.logs_behind
+        status.timed_terms = self.groups.has_timed_terms
         logs, core = self.groups.logs.values(), self._core
         # A move also waits if only the stored changes of a partition have yet to arrive.
         fetching = {log.partition for log in logs if log.awaits_history}

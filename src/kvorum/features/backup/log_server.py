@@ -25,6 +25,7 @@ from kvorum.protocol.background.scheduler import BYTES_SHIFT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.health.synced_writes import has_synced_writes
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.protocol.request_handlers import RequestHandler
@@ -194,6 +195,7 @@ class LogServer(Task, Feature):
                 store.identity.data_id, store.start_count, store.nonce, store.durable_position
             )
             answer.behind = [number for number, flag in enumerate(core.partitions.behind) if flag]
+            answer.restarted = [each for each in answer.behind if has_synced_writes(core, each)]
             if (mark := query.disk) is not None:
                 answer.has_lost_disk = store.has_lost(mark.start_count, mark.nonce, mark.position)
             request.respond(encode(answer))

@@ -29,6 +29,7 @@ from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.health.synced_writes import has_synced_writes
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.partition_state import ReplicaUse
 from kvorum.protocol.replicas.scanner import ROWS_MAX, BoundedScanner
@@ -140,6 +141,10 @@ class BackupReader(Task, Feature):
             answer.has_no_older_writes = core.rollbacks.older_writes.report()
             answer.is_draining = self._is_draining(query.backup[:BACKUP_ID_BYTES_MAX])
             answer.damaged = sorted(self._damaged(SPACE_RECORDS))
+            if behind:
+                answer.restarted = [number for number in behind if has_synced_writes(core, number)]
+                answer.awaited = core.catch_up.unreachable_awaited
+                answer.nonce = core.store.nonce
             for number in query.partitions:
                 if partitions.serves(number, ReplicaUse.HINTS):
                     has_hints = core.hints.may_hold_any(number)

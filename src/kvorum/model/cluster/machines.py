@@ -17,7 +17,7 @@ counts nodes. ``tests/tidy/test_member_counts.py`` lists every place that counts
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from kvorum.model.cluster.host_checks import is_loopback
@@ -73,6 +73,15 @@ def machines_of(members: Iterable[Member]) -> list[Machine]:
 def machines_by_member(members: Iterable[Member]) -> dict[int, Machine]:
     """Return the machine of each member, by member id."""
     return {member.id: machine for machine in machines_of(members) for member in machine.members}
+
+
+def names_of(members: Iterable[Member], ids: Container[int]) -> list[str]:
+    """Return the names of some members, with a machine's name in place of all of its nodes."""
+    names: list[str] = []
+    for machine in machines_of(members):
+        named = [member.name for member in machine.members if member.id in ids]
+        names += [machine.name] if len(named) == len(machine.members) > 1 else named
+    return names
 
 
 def machine_named(members: Sequence[Member], name: str) -> Machine | None:

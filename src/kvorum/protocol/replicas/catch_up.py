@@ -26,7 +26,7 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.ring import Ring
-from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
+from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA, Partitions, ReplicaRole
 from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.store import Store
@@ -169,6 +169,18 @@ class CatchUp:
     def count(self) -> int:
         """The number of partitions that are catching up."""
         return len(self._partitions.awaiting)
+
+    @property
+    def unreachable_awaited(self) -> list[int]:
+        """The unreachable members for which the partitions that this node owns are waiting."""
+        awaited = {
+            member
+            for partition in self._partitions.awaiting.values()
+            if partition.role == ReplicaRole.OWNER
+            for member in partition.awaited
+            if member != ANY_COMPLETE_REPLICA
+        }
+        return [member for member in sorted(awaited) if not self._shared.env.reaches(member)]
 
     def waits_for(self, member: int) -> bool:
         """Return whether any partition still needs an anti-entropy run with this member."""

@@ -32,11 +32,6 @@ class FinishedBackup(NamedTuple):
 
 def check_complete_backup(world: "World", backup: FinishedBackup, is_healed: bool) -> None:
     """Check a backup that has just ended. ``is_healed`` says that all nodes were available."""
-    listed = {table["id"] for table in backup.manifest.tables}
-
-    def lost_table(key: bytes, name: str) -> Exemption | None:
-        return None if table_id_of(key).hex() in listed else world.data_loss.of_table(name)
-
     for key, history in world.history.keys.items():
         if history.versions[0].write.table.name in world.checks.drop_begun:
             continue
@@ -48,12 +43,21 @@ def check_complete_backup(world: "World", backup: FinishedBackup, is_healed: boo
                     revived = history.brought_back
                     is_explained = _contains(history, record, write, backup.began_at, revived)
                     world.fail_unless(
-                        lost_table(key, write.table.name)
+                        _lost_table(world, backup, key, write.table.name)
                         or (world.data_loss.of_deletes(history, revived) if is_explained else None)
                         or world.data_loss.of_quorum(write, 1 if is_healed else write.table.w),
                         write.name,
                         f"backup: a complete backup lacks {write.text}",
                     )
+    check_atomic_writes(world, backup)
+    names = {table["name"] for table in backup.manifest.tables}
+    for addition in earlier_additions(world, backup):
+        if addition.table not in names and is_missing_wrongly(world, addition):
+            world.fail(f"backup: a complete backup lacks the table {addition.table}")
+
+
+def check_atomic_writes(world: "World", backup: FinishedBackup) -> None:
+    """Check the atomic table, which can be complete in an otherwise incomplete backup."""
     if (atomic := world.atomic) is not None:
         for commit in atomic.acknowledged:
             if commit.acked_at < backup.began_at:
@@ -62,15 +66,16 @@ def check_complete_backup(world: "World", backup: FinishedBackup, is_healed: boo
                 index = order_of(row.record)[0] if row else atomic.reaped.get(commit.key, -1)
                 if index < commit.index:
                     world.fail_unless(
-                        lost_table(commit.key, TABLE) or world.data_loss.of_atomic_key(commit.key),
+                        _lost_table(world, backup, commit.key, TABLE)
+                        or world.data_loss.of_atomic_key(commit.key),
                         atomic.name_of(commit.key),
                         f"backup: a complete backup lacks the atomic write {commit.text}",
                     )
 
-    names = {table["name"] for table in backup.manifest.tables}
-    for addition in earlier_additions(world, backup):
-        if addition.table not in names and is_missing_wrongly(world, addition):
-            world.fail(f"backup: a complete backup lacks the table {addition.table}")
+
+def _lost_table(world: "World", backup: FinishedBackup, key: bytes, name: str) -> Exemption | None:
+    is_listed = any(table["id"] == table_id_of(key).hex() for table in backup.manifest.tables)
+    return None if is_listed else world.data_loss.of_table(name)
 
 
 def is_missing_wrongly(world: "World", write: Addition) -> bool:

@@ -19,11 +19,16 @@ from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed
 from kvorum.model.key_hashing import table_id_of
-from kvorum.simulator.checks.backups import FinishedBackup, check_complete_backup
+from kvorum.simulator.checks.backups import (
+    FinishedBackup,
+    check_atomic_writes,
+    check_complete_backup,
+)
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.blocking_client import BlockingClient, ClientKilled
 from kvorum.simulator.simulation import World
+from kvorum.simulator.workloads.atomic_table import TABLE
 from kvorum.simulator.workloads.restore import check_restore
 
 START: Final = datetime(2026, 1, 1, tzinfo=UTC)
@@ -105,6 +110,9 @@ class BackupWorkload:
         if manifest.is_complete:
             backup = self._complete[path] = _read(path, began_at)
             check_complete_backup(world, backup, is_healed)
+        elif manifest.for_table(TABLE).is_complete:
+            world.count("backups complete only for atomic tables")
+            check_atomic_writes(world, _read(path, began_at))
         return outcome
 
     def _now(self) -> datetime:

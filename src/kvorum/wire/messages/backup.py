@@ -92,6 +92,11 @@ class HashesAnswer(ClientAnswer, tag=95):
     is_compressed: bool = False  # Whether ``hashes`` is compressed with zlib.
     # If nodes share machines: ``DiskProgress.has_no_older_writes`` of this node and its peers.
     has_no_older_writes: dict[int, bool] = {}
+    # Those of ``behind`` in which the node has all writes that it has synced, and therefore all
+    # writes to atomic tables that it has acknowledged.
+    restarted: list[int] = []
+    awaited: list[int] = []  # The unreachable members that its catching up needs.
+    nonce: bytes = b""  # Changes with each start of the node.
 
 
 class CopyQuery(ReadRequest, tag=96):

@@ -94,6 +94,7 @@ class LogAnswer(ClientAnswer, tag=221):
     has_lost_disk: bool = False  # Whether the disk has less than ``LogQuery.disk``.
     wants_save: bool = False  # ``LogQuery.wants_save`` was set since this reader's last query.
     has_no_older_writes: dict[int, bool] = {}  # As in ``HashesAnswer``.
+    restarted: list[int] = []  # As in ``HashesAnswer``.
 
 
 class FramesQuery(LogRequest, tag=222):

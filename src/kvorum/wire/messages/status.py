@@ -307,3 +307,8 @@ class StatusAnswer(ClientAnswer, tag=30):
     layout: str = ""
     converted_percent: int = -1  # The progress of a conversion, or -1 if there is none.
     conversion_obstacle: str = ""  # Why the conversion is paused.
+    # The unreachable members without which this node cannot finish catching up.
+    catch_up_awaits: list[str] = []
+    # The node is catching up only because it has crashed, so it still counts for atomic tables.
+    has_synced_writes: bool = False
+    timed_terms: bool = False  # A Raft log has timed terms, which 0.6.0 cannot serve streams from.

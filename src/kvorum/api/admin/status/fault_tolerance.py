@@ -24,6 +24,7 @@ from kvorum.model.tables import TableSettings
 # The maximum number of fallback nodes, which stand in for a partition's unreachable owners.
 FALLBACKS_MAX: Final = 3
 NAMES_MAX: Final = 3
+ALL_AVAILABLE: Final = "All tables remain available."
 
 Tables = Iterable[TableDescription | TableSettings]
 
@@ -108,7 +109,7 @@ def _margin_within(
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
     next_impact = _impact_text(tables, _counts_without_a_machine(topology, up), everywhere)
     is_degraded = any(member.id not in up for member in members)
-    parts = ["All tables remain available."] if is_degraded and not has_outage else []
+    parts = [ALL_AVAILABLE] if is_degraded and not has_outage else []
     unit = "machine" if len(set(failure_domains(members).values())) < len(members) else "node"
     next_node = f"one more {unit}" if lacking or is_degraded else f"one {unit}"
     if len(members) == 1:
@@ -266,12 +267,16 @@ def _impact_text(
             if everywhere
             else "some keys cannot be read or written"
         )
+    return f"{'' if everywhere else 'some '}requests for {tables_text(names)} are refused"
+
+
+def tables_text(names: list[str]) -> str:
+    """Name some tables, as in "tables a, b, c and 2 more"."""
     names = public_names(names)
     shown = ", ".join(names[:NAMES_MAX])
     if len(names) > NAMES_MAX:
         shown += f" and {len(names) - NAMES_MAX} more"
-    noun = "table" if len(names) == 1 else "tables"
-    return f"{'' if everywhere else 'some '}requests for {noun} {shown} are refused"
+    return f"{'table' if len(names) == 1 else 'tables'} {shown}"
 
 
 def _zones_text(

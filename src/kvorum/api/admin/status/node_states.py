@@ -240,9 +240,10 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
             "is still checking them against the other replicas"
         )
     if incomplete := partitions_catching_up(answer):
+        awaited = ", ".join(answer.catch_up_awaits)
         problems.append(
             f"is catching up in {counted(incomplete, 'partition')}, and does not count toward "
-            "their read quorums until it is done"
+            f"their read quorums until it is done{f'; it waits for {awaited}' if awaited else ''}"
         )
     problems += [
         resync_text(peer)

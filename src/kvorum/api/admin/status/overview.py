@@ -7,7 +7,8 @@ import msgspec
 
 from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
 from kvorum.api.admin.status.backup_status import Restorable, restorable_of
-from kvorum.api.admin.status.fault_tolerance import Margin, Tables, margin_of
+from kvorum.api.admin.status.blocked_catch_up import current_margin
+from kvorum.api.admin.status.fault_tolerance import Margin, Tables
 from kvorum.api.admin.status.network_partitions import NetworkPartitions
 from kvorum.api.admin.status.node_states import (
     Belief,
@@ -19,7 +20,6 @@ from kvorum.api.admin.status.node_states import (
     faults_of,
     peers_behind_partitions,
     problems_of,
-    readable_members,
     states_of,
 )
 from kvorum.api.admin.status.rebalance_progress import Moves, moves_of, moves_text
@@ -200,7 +200,7 @@ def overview_document(
     return Overview(
         at_us=wall,
         topology_epoch=topology.epoch,
-        margin=margin_of(topology, tables, up, bool(outages), readable_members(statuses, topology)),
+        margin=current_margin(topology, statuses, tables, bool(outages)),
         crowded_partitions=0 if plans_by_machine(topology) else crowded_partitions(topology),
         partitions_sharing_machine=count_sharing_a_machine(topology.members, owners),
         network_partitions=splits.sentences(),

@@ -13,7 +13,7 @@ from kvorum.api.admin.json_views import counted
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
-from kvorum.model.cluster.topology import Topology
+from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
@@ -209,6 +209,15 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     unreachable_owners: tuple[str, ...]
     # Current and future owners of moving partitions that refuse writes, such as with a full disk.
     unwritable: tuple[str, ...]
+    # Unreachable members without which other nodes cannot finish catching up.
+    catch_up_awaits: tuple[str, ...]
+
+
+def awaited_for_catch_up(topology: Topology, statuses: Statuses) -> list[Member]:
+    """Return the unreachable members without which other nodes cannot finish catching up."""
+    answers = answers_in(statuses)
+    awaited = {name for answer in answers.values() for name in answer.catch_up_awaits}
+    return [member for member in topology.members if member.name in awaited - answers.keys()]
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
@@ -265,6 +274,7 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
             if member.id in sources and member.id in unreachable and member.state != "lost"
         ),
         _unwritable_owners(topology, statuses),
+        tuple(member.name for member in awaited_for_catch_up(topology, statuses)),
     )
 
 
@@ -302,7 +312,9 @@ def moves_text(moves: Moves) -> str:
         parts.append(_unwritable_text(moves))
     if moves.missing:
         text = f"{counted(moves.missing, 'partition replica')} unreachable or catching up"
-        if (moves.receiving or moves.stalled) and not moves.coming:
+        if moves.catch_up_awaits:
+            text += f" (waiting for unreachable owners: {', '.join(moves.catch_up_awaits)})"
+        elif (moves.receiving or moves.stalled) and not moves.coming:
             text += f" ({_outlook_text(moves)})"
         parts.append(text)
     return "; ".join(parts)

@@ -422,6 +422,10 @@ class RaftGroups:
             self.step_down(log)
             self._report_if_timed(term)
 
+    @property
+    def has_timed_terms(self) -> bool:
+        return self._has_timed_terms
+
     def _report_if_timed(self, term: int) -> None:
         """Log the first timed term of each start, for operators who plan to roll back."""
         if is_timed(term) and not self._has_timed_terms:

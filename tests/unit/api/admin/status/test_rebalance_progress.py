@@ -49,7 +49,7 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     joined = successor_of(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)
-    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "", (), ())
+    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "", (), (), ())
     assert_mentions(
         moves_text(moves),
         "e is joining",
