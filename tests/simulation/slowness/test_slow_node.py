@@ -108,6 +108,23 @@ def test_client_avoids_a_pausing_node_and_returns_when_it_has_recovered():
     assert counters.puts - before > 15
 
 
+@pytest.mark.parametrize(
+    ("stalled", "stall_us"), [((2, 3), 40_000), ((2, 3), 110_000), ((2,), 200_000)]
+)
+@pytest.mark.long
+def test_client_keeps_avoiding_a_pausing_node_after_stalls_of_the_others(stalled, stall_us):
+    traffic = Traffic("lww")
+    traffic.pause_regularly(1, 8)
+    traffic.run(2)
+    for member in stalled:
+        machine = traffic.world.machines[member]
+        for after_us in (100_000, 500_000):
+            traffic.schedule.after(after_us, machine.pause)
+            traffic.schedule.after(after_us + stall_us, machine.resume)
+    traffic.run(1)
+    assert traffic.run(2) == 0
+
+
 @pytest.mark.parametrize("fault", ["pauses", "slow syncs"])
 @pytest.mark.long
 def test_slow_leader_hands_over_once_and_leads_again_when_it_has_recovered(fault):

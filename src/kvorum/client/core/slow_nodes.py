@@ -10,6 +10,7 @@ would grow until it had no effect. If all nodes are equally slow, nothing change
   the key's other owners. Only owners are chosen, so version vectors gain no further actors.
 - **Recovering.** In the second half of that period, an occasional get goes to the slow node as a
   *trial*, and a delay renews the period. Writes are no trials, because most cannot be hedged.
+  The period ends early if another node is constantly about as slow, but not if it only stalls.
 
 Requests also avoid a node during a slow upload to it, because they would wait behind that upload.
 """
@@ -30,6 +31,9 @@ HALF_LIFE_US: Final = 2_000_000  # The remembered delay of a node halves in this
 SLOW_FACTOR: Final = 3
 HEDGE_AFTER_US: Final = SLOW_FACTOR * DELAY_MIN_US  # The lowest possible threshold.
 AVOID_US: Final = 10_000_000
+# A node is as slow as an avoided one only after this many delays without a prompt response between
+# them. Fewer can result from a single stall.
+DELAYS_IN_A_ROW: Final = 3
 TRIAL_INTERVAL_US: Final = 50_000
 # With this many requests in flight to a node, the client's own backlog may explain a delay.
 BACKLOG_MIN: Final = 32
@@ -43,6 +47,8 @@ class SlowNodes:
         self.active_until = 0  # After this time, ``order`` need not be called.
         self._budget = budget
         self._trial_at = 0
+        # By member, the latest delays since the node was last seen to respond promptly.
+        self._delays_in_a_row: dict[int, list[int]] = {}
 
     # Measuring.
 
@@ -56,6 +62,9 @@ class SlowNodes:
             min(delay, earlier), _decayed(connection.repeated_delay_us, age)
         )
         connection.delay_us, connection.delayed_at = max(delay, earlier), now
+        in_a_row = self._delays_in_a_row.setdefault(connection.member, [])
+        in_a_row.append(delay)
+        del in_a_row[:-DELAYS_IN_A_ROW]
         is_slow = now < connection.slow_until
         repeated = delay if is_slow else min(delay, earlier)
         if repeated <= DELAY_MIN_US:
@@ -63,10 +72,11 @@ class SlowNodes:
         if self._is_outlier(connection, repeated, SLOW_FACTOR, now):
             connection.slow_until = now + AVOID_US
             self.active_until = max(self.active_until, connection.slow_until)
-        elif now < self.active_until and not is_slow:
+        elif now < self.active_until and not is_slow and len(in_a_row) == DELAYS_IN_A_ROW:
             # Avoiding a node does not help if the nodes that take its requests are as slow.
+            steady = min(in_a_row)
             for other in self._connections:
-                if other.delay_us <= repeated + repeated // 2:
+                if other.delay_us <= steady + steady // 2:
                     other.slow_until = 0
 
     def on_hedged_response(self, connection: NodeConnection, now: int) -> None:
@@ -77,6 +87,16 @@ class SlowNodes:
     def on_slow_upload(self, connection: NodeConnection) -> None:
         """Record that a node has reported the progress of an upload (``transfers.py``)."""
         self.active_until = max(self.active_until, connection.advanced_at + connection.pause_us)
+
+    def _note_prompt_responses(self) -> None:
+        """End the series of delays of the nodes that have responded promptly since.
+
+        The requests that were in flight during a delay are answered within its length. Any later
+        response was prompt, because ``on_delay`` would otherwise have recorded it.
+        """
+        for connection in self._connections:
+            if connection.last_received_at > connection.delayed_at + connection.delay_us:
+                self._delays_in_a_row.pop(connection.member, None)
 
     def _is_outlier(self, connection: NodeConnection, delay: int, factor: int, now: int) -> bool:
         """Return whether a delay is ``factor`` times the median delay of the other nodes in use."""
@@ -122,6 +142,8 @@ class SlowNodes:
         now: int,
     ) -> tuple[int, ...]:
         """Return the owners of a request's key in the order in which to try them."""
+        if self._delays_in_a_row:
+            self._note_prompt_responses()
         first = by_member[owners[0]]
         if not _is_avoided(first, now) or (can_hedge and self._begin_trial(request, first, now)):
             return owners
