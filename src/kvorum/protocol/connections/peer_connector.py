@@ -30,6 +30,7 @@ from mypy_extensions import mypyc_attr
 from kvorum.base.durations import HANDSHAKE_TIMEOUT, RECONNECT_PAUSE, STALLED_AFTER, WAITING_RETRY
 from kvorum.base.overrides import override
 from kvorum.base.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import Member
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.environment import ClientChannel, PeerNetwork
@@ -240,11 +241,18 @@ class Connector:
 
     def on_failed(self, attempt: SessionConnection, reason: str, refused: bool) -> None:
         """Handle a failed attempt. ``refused`` means that nothing is listening at the address."""
-        self.log_failure(reason)
+        if not self._has_announced_stop:
+            self.log_failure(reason)
         self._queued = []
         attempt.abort()
         if refused and self._link is not None:
             self._link.end_waits(self.peers.env.now)
+
+    @property
+    def _has_announced_stop(self) -> bool:
+        """Whether the member has shut down cleanly, which ``member_left`` has already logged."""
+        status = self.peers.node.members.of(self.member.id)
+        return status is not None and status.state == MemberState.LEFT
 
     def on_connected(self, attempt: SessionConnection) -> None:
         """Start watching the handshake, so that it is aborted if it stalls or times out."""

@@ -2,8 +2,11 @@
 
 from itertools import pairwise
 
+import pytest
+
 from kvorum.base.durations import STALLED_AFTER
 from kvorum.base.thresholds import IDLE_PEER_US
+from kvorum.model.cluster.member_status import MemberState, MemberStatus
 from kvorum.protocol.connections.peer_connector import LOG_FAILURE_AFTER_US, Connector
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.wire.batch_client import OK, OVERDUE
@@ -205,6 +208,20 @@ def test_connection_failure_is_logged_once_and_only_after_a_grace_period() -> No
     assert complain("no answer") == [ROLE_DATA]
     assert complain("no answer") == []
     assert complain("another cluster", at_once=True) == [ROLE_CONTROL, ROLE_DATA]
+
+
+@pytest.mark.parametrize(("state", "count"), [(MemberState.LEFT, 0), (MemberState.DEAD, 1)])
+def test_refused_connection_is_not_logged_if_the_member_has_announced_its_stop(state, count):
+    node = DialingNode()
+    env = node.harness.env
+    node.harness.node.members.merge_status(MemberStatus(2, state=state), env.now)
+    for _ in range(3):
+        node.connector.on_failed(node.last, "Connection refused", refused=True)
+        env.now += LOG_FAILURE_AFTER_US
+    assert env.events.count("connect_refused") == count
+    # A member that runs again, but rejects this node, is a problem in either case.
+    node.connector.log_failure("another cluster", at_once=True)
+    assert env.events.count("connect_refused") == count + 1
 
 
 class RecordingConnection(FakeConnection):
