@@ -5,13 +5,14 @@ import threading
 from base64 import b64encode
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, chdir, closing, suppress
 from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
 from kvorum.client.net.credentials import pem_of, read_connection_config
-from kvorum.server.tls.certificates import issue, new_cluster
+from kvorum.server.tls.certificates import new_cluster
+from tests.support.command_line import kvorum
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.haproxy import haproxy
 from tests.support.requirements import HAPROXY, NEWEST_HAPROXY, requires
@@ -86,7 +87,8 @@ def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stoppi
     keys, file = new_cluster(), tmp_path / "cluster.pem"
     file.write_bytes(keys.encode())
     (tmp_path / "ca.pem").write_text(pem_of(keys.trusted))
-    (tmp_path / "balancer.pem").write_bytes(b"".join(issue(keys, "balancer", ["127.0.0.1"])))
+    with chdir(tmp_path):
+        assert kvorum("secure", "balancer", "--host", "127.0.0.1").code == 0
     trust = ssl.create_default_context(cadata=keys.trusted)
     login = read_connection_config("127.0.0.1", str(file))
     headers = {"Authorization": b"Basic " + b64encode(f"{login.user}:{login.key}".encode())}

@@ -17,6 +17,7 @@ from kvorum.model.cluster.topology import MEMBER_NAME
 from kvorum.model.users import AclRegister, key_of, register_error
 
 CLUSTER_FILE: Final = "cluster.pem"
+BALANCER_FILE: Final = "balancer.pem"
 # The lifetime of a node's certificate, in days. Apple platforms accept at most 825 days. Two of
 # those days are used to backdate the certificate, in case of clock skew.
 NODE_DAYS: Final = 823
@@ -30,6 +31,12 @@ ClusterFile = Annotated[
         "The cluster file (the TLS certificate authority and secrets), created by `kvorum secure "
         "init`."
     ),
+]
+Days = Annotated[
+    int,
+    "--days N",
+    "The number of days for which the certificate is valid.",
+    {"min": 1, "max": NODE_DAYS_MAX},
 ]
 ADVICE: Final = (
     "anyone who has this file has full control of the cluster. Copy it to every node, and "
@@ -64,12 +71,7 @@ def node(
         "--host HOST",
         ("A host name or IP address that HTTPS clients use to reach the node. Can be repeated."),
     ] = None,
-    days: Annotated[
-        int,
-        "--days N",
-        "The number of days for which the certificate is valid.",
-        {"min": 1, "max": NODE_DAYS_MAX},
-    ] = NODE_DAYS,
+    days: Days = NODE_DAYS,
 ) -> None:
     """Create NAME.pem, a replacement for the cluster file that lacks the CA's private key.
 
@@ -87,13 +89,7 @@ def node(
         raise SettingsInvalid(f"{name!r} is not a valid node name")
     hosts = [_host_of(text) for text in host or ()]
     encoded = node_file(read_cluster_file(Path(file)), name, hosts, days)
-    target = Path(f"{name}.pem")
-    if target.exists() and target.samefile(file):
-        raise SettingsInvalid(
-            f"{target} is the cluster file, and replacing it would lose the CA's key. Run the "
-            "command in another directory"
-        )
-    write_atomically(target, encoded)
+    _write_issued(Path(f"{name}.pem"), encoded, file)
     out.json({"file": f"{name}.pem", "node": name, "days": days})
     out.line(f"{name}.pem: created for node {name}, valid for {days} day{'' if days == 1 else 's'}")
     if not hosts:
@@ -102,6 +98,49 @@ def node(
             "list the node's host name or address. To include them, add for example --host "
             "db1.example --host 10.0.0.1"
         )
+
+
+def balancer(
+    file: ClusterFile = CLUSTER_FILE,
+    host: Annotated[
+        list[str] | None,
+        "--host HOST",
+        "A host name or IP address that clients use to reach the load balancer. At least one is "
+        "required. Can be repeated.",
+    ] = None,
+    days: Days = NODE_DAYS,
+) -> None:
+    """Create balancer.pem, a certificate and its key for a load balancer that terminates TLS.
+
+    Clients verify it with the same CA certificate as the nodes. Unlike a node's file, it gives no
+    access to the cluster. Run the command again before the certificate expires, and during a
+    rotation of the CA.
+    """
+    with _explain_missing_package():
+        from kvorum.server.tls.certificates import balancer_file, read_cluster_file
+
+    hosts = [_host_of(text) for text in host or ()]
+    if not hosts:
+        raise SettingsInvalid(
+            "the certificate needs the name or address that clients connect to. Add for example "
+            "--host db.example --host 10.0.0.100"
+        )
+    encoded = balancer_file(read_cluster_file(Path(file)), hosts, days)
+    _write_issued(Path(BALANCER_FILE), encoded, file)
+    out.json({"file": BALANCER_FILE, "hosts": hosts, "days": days})
+    out.line(
+        f"{BALANCER_FILE}: created for {', '.join(hosts)}, valid for {days} "
+        f"day{'' if days == 1 else 's'}"
+    )
+
+
+def _write_issued(target: Path, encoded: bytes, cluster_file: str) -> None:
+    if target.exists() and target.samefile(cluster_file):
+        raise SettingsInvalid(
+            f"{target} is the cluster file, and replacing it would lose the CA's key. Run the "
+            "command in another directory"
+        )
+    write_atomically(target, encoded)
 
 
 def _host_of(text: str) -> str:

@@ -232,6 +232,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             {
                 "init": "kvorum.cli.cluster.certificates:init",
                 "node": "kvorum.cli.cluster.certificates:node",
+                "balancer": "kvorum.cli.cluster.certificates:balancer",
                 "ca": "kvorum.cli.cluster.certificates:ca",
                 "key": "kvorum.cli.cluster.certificates:key",
                 "rotate": "kvorum.cli.cluster.certificates:rotate",

@@ -268,6 +268,18 @@ def node_file(cluster: ClusterFile, member: str, hosts: Iterable[str], days: int
     return (cas + chain + issued.key.decode() + _encode_users_keys(cluster.users_keys)).encode()
 
 
+def balancer_file(cluster: ClusterFile, hosts: Iterable[str], days: int) -> bytes:
+    """Return a certificate for an HTTPS server that is not a node, followed by its key.
+
+    It has no node's name and is not valid for clients, so it gives no access to the cluster.
+    """
+    now = datetime.datetime.now(datetime.UTC)
+    lasts = CLOCK_SKEW_MARGIN + datetime.timedelta(days=days)
+    names, usages = [*_general_names(hosts)], [ExtendedKeyUsageOID.SERVER_AUTH]
+    issued = _sign(cluster, "kvorum load balancer", names, usages, now, lasts)
+    return issued.certificate + issued.key
+
+
 def foreign_file(cas: Iterable[bytes]) -> bytes:
     """Return the contents of the file for a new cluster whose certificates come from other CAs."""
     return encode_foreign_file(PeerTrust(tuple(cas), (_new_users_key(),), requires_proof=True))
@@ -366,7 +378,6 @@ def issue(
     To tolerate clock skew, its validity starts ``CLOCK_SKEW_MARGIN`` before ``now``. The duration
     ``lasts`` counts from that start.
     """
-    key = ec.generate_private_key(ec.SECP256R1())
     now = now or datetime.datetime.now(datetime.UTC)
     names = [
         x509.UniformResourceIdentifier(NODE_URI + member),
@@ -375,8 +386,21 @@ def issue(
     common_name = f"kvorum node {member}"
     if len(common_name) > COMMON_NAME_MAX:
         common_name = member
-    ca_public = cluster.ca_key.public_key()
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    return _sign(cluster, common_name, names, usages, now, lasts)
+
+
+def _sign(
+    cluster: ClusterFile,
+    common_name: str,
+    names: list[x509.GeneralName],
+    usages: list[x509.ObjectIdentifier],
+    now: datetime.datetime,
+    lasts: datetime.timedelta,
+) -> IssuedCertificate:
+    """Create a key, and a certificate for it from the cluster's CA."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    ca_public = cluster.ca_key.public_key()
     certificate = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)]))

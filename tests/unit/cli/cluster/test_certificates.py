@@ -1,6 +1,7 @@
 """The ``kvorum secure`` commands, which work without a running cluster."""
 
 import datetime
+import re
 from pathlib import Path
 
 import pytest
@@ -118,3 +119,22 @@ def test_file_for_a_node_never_replaces_the_cluster_file(
     before = (tmp_path / "cluster.pem").read_bytes()
     assert kvorum("secure", "node", "cluster").code == 2
     assert (tmp_path / "cluster.pem").read_bytes() == before
+
+
+def test_balancer_gets_a_server_certificate_without_access_to_the_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert kvorum("secure", "init").code == 0
+    for hosts in ((), ("--host", "0.0.0.0")):
+        refused = kvorum("secure", "balancer", *hosts)
+        assert (refused.code, "--host" in refused.err) == (2, True)
+    assert kvorum("secure", "balancer", "--host", "db.example", "--host", "10.0.0.100").code == 0
+    text = Path("balancer.pem").read_text()
+    assert re.findall("BEGIN (.*?)-", text) == ["CERTIFICATE", "PRIVATE KEY"]
+    certificate = x509.load_pem_x509_certificate(text.encode())
+    certificate.verify_directly_issued_by(read_cluster_file(Path("cluster.pem")).ca)
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names] == ["db.example", "10.0.0.100"]
+    usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert list(usages) == [x509.ExtendedKeyUsageOID.SERVER_AUTH]
