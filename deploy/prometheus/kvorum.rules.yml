@@ -57,6 +57,15 @@ groups:
           action: "Some keys may have lost their quorum. Run kvorum status to see which tables are affected, and restart the nodes."
           runbook: docs/operate/alerts.md#kvorumtwonodesdown
 
+      - alert: KvorumNoTargets
+        expr: absent(up{job="kvorum"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus knows of no kvorum node"
+          action: "No other alert can fire. Check the node in the discovery URL of prometheus.yml, or name another node there."
+          runbook: docs/operate/alerts.md#kvorumnotargets
+
       - alert: KvorumTooFewNodes
         expr: min(kvorum_members{state="staying"}) < max(kvorum_copies)
         for: 5m

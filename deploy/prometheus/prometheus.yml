@@ -10,17 +10,20 @@ rule_files:
 scrape_configs:
   # The alert rules and the dashboard expect this job name.
   - job_name: kvorum
-    # For a cluster without TLS, remove scheme, tls_config and basic_auth.
+    # For a cluster without TLS, remove scheme, tls_config and basic_auth, and use http in the URL.
     scheme: https
     tls_config:
       ca_file: ca.pem
     basic_auth:
       username: prometheus.1 # The user's name and the number of its key.
       password_file: prometheus.key
-    static_configs:
-      # List the admin port of every node, by the host that the topology or --admin gives for it. The
-      # nodes of a machine have consecutive ports, and this example has three machines of four nodes.
-      # Do not scrape through a load balancer, because each node reports only its own metrics.
-      - targets: ["10.0.0.1:7490", "10.0.0.1:7491", "10.0.0.1:7492", "10.0.0.1:7493"]
-      - targets: ["10.0.0.2:7490", "10.0.0.2:7491", "10.0.0.2:7492", "10.0.0.2:7493"]
-      - targets: ["10.0.0.3:7490", "10.0.0.3:7491", "10.0.0.3:7492", "10.0.0.3:7493"]
+    # The admin port of any one node lists those of all nodes, and follows joins and removals.
+    # Prometheus then scrapes each node directly, because each reports only its own metrics.
+    http_sd_configs:
+      - url: https://10.0.0.1:7490/metrics/targets
+        refresh_interval: 30s
+        tls_config:
+          ca_file: ca.pem
+        basic_auth:
+          username: prometheus.1
+          password_file: prometheus.key

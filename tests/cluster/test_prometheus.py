@@ -14,7 +14,9 @@ from urllib.request import ProxyHandler, build_opener
 import yaml
 
 from kvorum.cli.cluster.certificates import make_file
-from tests.support.processes.cluster import running_cluster
+from kvorum.cli.node.child_processes import NodePorts, NodeProcess, free_ports, port_problem
+from kvorum.client.net.addresses import Address
+from tests.support.processes.cluster import KVORUM, running_cluster
 from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
@@ -44,8 +46,21 @@ def api(address: str, path: str) -> Any:
         return None
 
 
+def ports_like(node: NodeProcess) -> tuple[int, int]:
+    """Return a free native and admin port that are as far apart as those of a node.
+
+    Prometheus would otherwise scrape a port of some other test until the new node has started.
+    """
+    offset = int(str(node.admin).rpartition(":")[2]) - node.member.port
+    return next(
+        (port, port + offset)
+        for port in free_ports(200)
+        if 1024 < port + offset < 65_536 and not port_problem("d", "127.0.0.1", port + offset)
+    )
+
+
 @requires("prometheus", "promtool")
-def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None:
+def test_prometheus_follows_the_members_over_tls_and_raises_an_alert(tmp_path: Path) -> None:
     cluster_file = str(tmp_path / "cluster.pem")
     make_file(cluster_file)
     with running_cluster(admin=True, secure=cluster_file) as cluster:
@@ -57,9 +72,9 @@ def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None
         script = block_in_manual("sh")
         subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=environment, check=True)
         shutil.copy(FILES / "kvorum.rules.yml", tmp_path)
-        settings = (FILES / "prometheus.yml").read_text().replace("15s", "2s")
-        targets = [str(node.admin) for node in cluster.processes.values()]
-        settings = f"{settings[: settings.index('- targets')]}- targets: {targets}\n"
+        settings = (FILES / "prometheus.yml").read_text()
+        settings = re.sub("15s|30s", "2s", settings)
+        settings = settings.replace("10.0.0.1:7490", str(cluster.processes["a"].admin))
         config = tmp_path / "prometheus.yml"
         config.write_text(settings)
         subprocess.run(["promtool", "check", "config", config], check=True)
@@ -91,10 +106,18 @@ def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None
             try:
                 wait_until(lambda: scraped_nodes() == {"a", "b", "c"}, "nodes are not scraped")
                 wait_until(lambda: machines() == {"a", "b", "c"}, "machines are not recorded")
+                native, admin = ports_like(cluster.processes["a"])
+                cluster.add_node("d", Address("127.0.0.1", native), NodePorts(admin=admin))
+                wait_until(lambda: scraped_nodes() == set("abcd"), "the new node is not found")
+                wait_until(lambda: machines() == set("abcd"), "the new machine is not recorded")
                 cluster.kill("c")
                 expected = f"{cluster.processes['c'].admin} is unreachable"
                 wait_until(lambda: expected in summaries(), "the alert does not become pending")
-                assert machines() == {"a", "b", "c"}, "a dead machine keeps its name"
+                assert machines() == set("abcd"), "a dead machine keeps its name"
+                remove = [*KVORUM, "remove", "c", "--lost", "--yes"]
+                subprocess.run(remove, env=environment, check=True)
+                wait_until(lambda: machines() == set("abd"), "the removed machine is not forgotten")
+                wait_until(lambda: expected not in summaries(), "the alert does not end")
                 assert {rule["health"] for rule in rules()} == {"ok"}
             finally:
                 prometheus.terminate()

@@ -70,6 +70,7 @@ class SharedState:
         assert member is not None
         self.name = member.name
         self.software = software
+        self.admin_address = ""  # For the status. The admin port sets it when it opens.
         self.started_at = env.now
         # Many components read the following attributes, but each attribute is modified by only one
         # component.

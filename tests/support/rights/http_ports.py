@@ -97,6 +97,7 @@ def _batch(**operation):
 TABLE, KEYS = "/tables/{table}", "/tables/{table}/keys"
 ONE_KEY, DYNAMODB = "?table={table}&key=k", {"is_for_dynamodb": True}
 MONITORING = "/ /browse /style.css /shared.js /cluster.js /data.js /metrics /openapi.json"
+MONITORING += " /metrics/targets"
 MONITORING_API = "about topology events status overview history repairs tables consumers"
 _CASES = [
     _route("http GET index", Need.NOTHING, "/"),

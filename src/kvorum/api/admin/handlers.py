@@ -1,6 +1,7 @@
 """The request handlers of the admin port: health checks, metrics and the JSON API."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from io import BytesIO
 from time import perf_counter
@@ -24,6 +25,7 @@ from kvorum.api.admin.schemas import (
     json_response,
     requested_key,
 )
+from kvorum.api.admin.scrape_targets import ScrapeTargets
 from kvorum.api.admin.status.consumer_status import (
     NO_CONSUMERS,
     ConsumerMonitor,
@@ -47,7 +49,9 @@ from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.client.follow.requests import make_list_request
 from kvorum.client.follow.results import describe_consumers
 from kvorum.client.inspection_results import describe_tables
+from kvorum.client.net.addresses import Address
 from kvorum.client.ops.control_requests import make_list_tables
+from kvorum.errors import KvorumError
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
@@ -78,13 +82,14 @@ def _is_machine_cut_off(node: Core) -> bool:
 class Api:
     """Handles requests from the node's own state, or by querying the cluster."""
 
-    def __init__(self, node: RunningNode, cluster: Cluster) -> None:
+    def __init__(self, node: RunningNode, address: Address, cluster: Cluster) -> None:
         self._node = node
         self.cluster = cluster
         self.software = node.driver.node.software
         self.consumer_monitor = ConsumerMonitor(
             cluster, partial(report_error, node.driver.node, "the metrics of triggers")
         )
+        self._targets = ScrapeTargets(node.member, address)
         self._encoder = MetricsEncoder()
         self._scrape_lock = asyncio.Lock()  # The steps of concurrent scrapes must not add up.
 
@@ -136,6 +141,12 @@ class Api:
                     step_began = perf_counter()
             await asyncio.sleep(0)  # Sending a large response is a step of its own.
         return answer_of(content_type, body.getvalue())
+
+    async def targets(self, request: Request) -> HttpResponse:
+        # Without statuses, the ports that are already known are still the best list.
+        with suppress(KvorumError):
+            self._targets.learn(*await self.cluster.statuses())
+        return json_response(self._targets.groups(self._node.driver.node.ring.topology))
 
     def _scrape_consumers(self) -> ConsumerState:
         """Return the consumers' stored state as it was last read, and start to read it again.

@@ -45,6 +45,7 @@ from kvorum.api.admin.schemas import (
     TableName,
     answer_of,
 )
+from kvorum.api.admin.scrape_targets import TargetGroup
 from kvorum.api.admin.status.consumer_status import Consumer
 from kvorum.api.admin.status.explain import Explained
 from kvorum.api.admin.status.hot_keys import KEYS_MAX, Top
@@ -211,6 +212,14 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             str,
             Api.metrics,
             media_types=("text/plain", "application/openmetrics-text"),
+        )
+    },
+    "/metrics/targets": {
+        "GET": AdminOperation(
+            "targets",
+            "List the admin ports of all nodes, for Prometheus's HTTP service discovery",
+            list[TargetGroup],
+            Api.targets,
         )
     },
     "/openapi.json": {

@@ -96,7 +96,8 @@ class AdminPort(HttpServer):
         self._cluster = cluster or Cluster(node.member.address, software, node.security)
         members = core.ring.topology.members
         self._names = known_names([address.host, *(member.host for member in members)])
-        self._api = Api(node, self._cluster)
+        self._api = Api(node, address, self._cluster)
+        core.admin_address = str(address)
         self._start_lock = asyncio.Lock()
         # Health checks do not queue behind other requests. Serving a few hundred metrics requests
         # can take a second, and an orchestrator may restart a node whose health check takes that

@@ -312,3 +312,4 @@ class StatusAnswer(ClientAnswer, tag=30):
     # The node is catching up only because it has crashed, so it still counts for atomic tables.
     has_synced_writes: bool = False
     timed_terms: bool = False  # A Raft log has timed terms, which 0.6.0 cannot serve streams from.
+    admin_address: str = ""  # Where the admin port listens, or empty if it is off.

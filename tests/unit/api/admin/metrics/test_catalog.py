@@ -40,7 +40,7 @@ NON_GAUGE_FIELDS = (
     "catch_up_awaits", "has_synced_writes", "timed_terms",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",
-    "reaping_blocked", "background_share", "commands",
+    "reaping_blocked", "background_share", "commands", "admin_address",
     # The four storage sizes above are measured again for each scrape.
     "records", "used_bytes", "memory_bytes", "disk_free_bytes",
     "samples", "whole", "regions", "data_bytes", "engine_bytes",

@@ -13,7 +13,7 @@ from kvorum.api.admin.metrics.encoder import PART_LINES, MetricsEncoder
 from kvorum.api.admin.schemas import Request
 from kvorum.api.admin.status.consumer_status import NO_CONSUMERS
 from kvorum.model.tables import TableSettings
-from tests.support.fakes.admin import idle_node, scraped_text
+from tests.support.fakes.admin import ADDRESS, idle_node, scraped_text
 from tests.support.fakes.recording import OneNode
 
 TABLES = 50
@@ -61,7 +61,8 @@ def test_event_loop_runs_between_the_parts(one, monkeypatch):
     monkeypatch.setattr(handlers, "SCRAPE_STEP_SECONDS", 0)
 
     async def count_iterations():
-        scrape = asyncio.create_task(handlers.Api(idle_node(one), None).metrics(Request({}, {})))
+        api = handlers.Api(idle_node(one), ADDRESS, None)
+        scrape = asyncio.create_task(api.metrics(Request({}, {})))
         iterations = 0
         while not scrape.done():
             await asyncio.sleep(0)
