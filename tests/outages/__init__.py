@@ -2,6 +2,7 @@
 
 - ``situations.py`` lists the clusters and their faults, which are the columns of the table.
 - ``calls.py`` and ``dynamodb_calls.py`` list the calls, which are its rows, with what each needs.
+- ``saving_calls.py`` adds the rows for exports and backups.
 - ``read_back.py`` is one more row, which checks the data after the fault has healed.
 - ``rule.py`` says what a call must do in a situation. It imports nothing from kvorum.
 - ``cluster.py`` builds a simulated cluster, and ``measure.py`` makes each call in its own copy.

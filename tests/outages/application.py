@@ -8,6 +8,7 @@ import kvorum
 from kvorum.model.tables import LOCKS
 from tests.outages.cluster import OutageCluster
 from tests.outages.rule import Need
+from tests.outages.situations import Shape
 
 VALUE: Final = b"1"
 TABLES: Final[dict[str, dict[str, Any]]] = {
@@ -93,3 +94,4 @@ class Call:
     # Whether the manual says that the call retries during an outage, until its own timeout.
     waits: bool = False
     needs_users: bool = False
+    shapes: tuple[Shape, ...] = ()  # The clusters that have this row. By default, all have it.

@@ -143,7 +143,9 @@ class OutageCluster(Cluster):
     def inject(self, situation: Situation) -> None:
         """Cause the faults, and return at the moment at which the calls begin."""
         self._reaches_all = situation.reaches_all
-        if situation.dead:
+        if situation.power_loss:
+            self.lose_power(situation.dead + situation.restarted, at_once=True)
+        elif situation.dead:
             self.kill(situation.dead, at_once=True)
         if situation.frozen:
             self.pause(situation.frozen, at_once=True)

@@ -13,13 +13,13 @@ from itertools import groupby
 from typing import Final, NamedTuple, TypeVar
 
 import kvorum
-from tests.outages import calls, dynamodb_calls, read_back
+from tests.outages import calls, dynamodb_calls, read_back, saving_calls
 from tests.outages.application import Application, Call, WrongResult
 from tests.outages.cluster import NOTICE_SECONDS, DynamoDBError, OutageCluster
 from tests.outages.rule import OK, STALE, WARNED, Loss, Placement, Result, Role, Rule
 from tests.outages.situations import SITUATIONS, Shape, Situation
 
-CALLS: Final = (*calls.CALLS, *dynamodb_calls.CALLS)
+CALLS: Final = (*calls.CALLS, *dynamodb_calls.CALLS, *saving_calls.CALLS)
 T = TypeVar("T")
 
 
@@ -38,7 +38,8 @@ def calls_of(shape: Shape) -> list[Call]:
         # A secure cluster differs only in what a node must know before it serves a client.
         return [call for call in CALLS if Role.METADATA in call.needs]
     unprepared = ("SearchVectors",) if shape.never_started else ()
-    return [call for call in CALLS if not call.needs_users and call.name not in unprepared]
+    offered = [call for call in CALLS if not call.shapes or shape in call.shapes]
+    return [call for call in offered if not call.needs_users and call.name not in unprepared]
 
 
 def rows_of(shape: Shape) -> list[str]:

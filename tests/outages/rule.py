@@ -26,6 +26,7 @@ BLAME: Final = (
     rf"{_NODES}: no answer",
     rf"(?:do not respond|are unreachable): {_NODES}",
     rf"node {_NODES}: disconnected",
+    rf"(?:unavailable:|catching up without) {_NODES}",
 )
 
 
@@ -60,7 +61,9 @@ class Role(Enum):
     CATALOG = auto()  # The same for the descriptions of DynamoDB tables.
     SOME_LEADER = auto()  # The same for a partition that the caller cannot choose.
     ALL_LEADERS = auto()
-    ATOMIC_LISTING = auto()  # In each partition, a majority of owners that are not catching up.
+    ATOMIC_LISTING = auto()  # Like ``ALL_LEADERS``, but it does not wait for owners to vote again.
+    BACKUP = auto()  # In each partition, a majority of owners that are not catching up.
+    ATOMIC_BACKUP = auto()  # Like ``ATOMIC_LISTING``, from any side of a network partition.
     LOG = auto()  # An owner of the key that knows which of its log entries are committed.
     DESCRIPTION = auto()  # A node that has seen the description of a DynamoDB table.
     CONTROLLER = auto()  # A majority of the voters, which must not have forgotten their votes.
@@ -140,9 +143,16 @@ class Rule:
                 has_majority &= not self._situation.shape.never_started
                 return _available(has_majority and not self._awaits_votes, has_majority)
             case Role.ATOMIC_LISTING:
+                return min(self._meets(Role.ALL_LEADERS), _available(not self._awaits_votes, True))
+            case Role.BACKUP:
                 # A node that has crashed catches up only when it has reached all other owners.
                 is_catching_up = self._situation.restarted and self._situation.dead
-                return min(self._meets(Role.ALL_LEADERS), _available(not is_catching_up, True))
+                return min(self._meets(Role.ALL_LEADERS), _available(not is_catching_up))
+            case Role.ATOMIC_BACKUP:
+                # With --incomplete, a backup waits neither for missing nodes nor for new disks.
+                situation = self._situation
+                is_changing = situation.short or (situation.sudden and situation.restarted)
+                return Available.MAYBE if is_changing else self._meets(Role.ATOMIC_LISTING)
             case Role.LOG:
                 has_leaders = all(map(self._has_leader, placement.partitions))
                 return _available(has_leaders, not self.misses_earlier_writes)
@@ -214,7 +224,10 @@ class Rule:
             return "fails although the nodes that it needs are reachable"
         # A change of the membership reports missing voters with an error that is never retried.
         names_voters = Role.CONTROLLER in needs and "voters" in result.text
-        if result.outcome not in self._true_causes() and not names_voters:
+        is_backup = result.outcome == "CommandFailed" and {Role.BACKUP, Role.ATOMIC_BACKUP} & {
+            *needs
+        }
+        if result.outcome not in self._true_causes() and not (names_voters or is_backup):
             return "fails with an error that does not name the cause"
         blamed = " ".join(name for phrase in BLAME for name in re.findall(phrase, result.text))
         if self._reachable.intersection(re.findall(r"\w+", blamed)):

@@ -35,6 +35,7 @@ class Situation:
     # These nodes start again after the faults above, with their old disks or with empty ones.
     restarted: str = ""
     new_disk: str = ""
+    power_loss: bool = False  # Whether the dead and the restarted nodes lose power together.
     # Whether the client has connected, and used all tables, before the fault.
     old_client: bool = False
     # Whether the call begins at the moment of the fault, so that no node has noticed the fault.
@@ -57,6 +58,7 @@ TWO_MACHINES: Final = Shape("2 machines", ("ab", "cd"), "abc")
 THREE_MACHINES: Final = Shape("3 machines", ("ab", "cd", "ef"), "ace")
 REGIONS: Final = Shape("2 regions", tuple("abcdef"), "abc", secondary_region="def")
 
+ALL_BUT_ONE: Final = "all crash, and all but one return"
 SITUATIONS: Final = (
     Situation(ONE, "healthy", "a"),
     Situation(ONE, "dead", "a", dead="a", old_client=True),
@@ -75,6 +77,7 @@ SITUATIONS: Final = (
     Situation(THREE, "one dead, one restarted", "c", dead="a", restarted="b"),
     Situation(THREE, "one dead, one just restarted", "c", dead="a", restarted="b", sudden=True),
     Situation(THREE, "one dead, two restarted", "c", dead="a", restarted="bc"),
+    Situation(THREE, ALL_BUT_ONE, "c", dead="a", restarted="bc", power_loss=True),
     Situation(THREE, "one just on a new disk", "a", new_disk="a", sudden=True),
     Situation(THREE, "one dead, one on a new disk", "b", dead="a", new_disk="b"),
     Situation(THREE, "two dead", "c", dead="ab"),
@@ -108,6 +111,7 @@ SITUATIONS: Final = (
     Situation(TWO_MACHINES, "second dead", "a", dead="cd", old_client=True),
     Situation(THREE_MACHINES, "one dead", "f", dead="ab"),
     Situation(THREE_MACHINES, "one just frozen", "f", frozen="ab", old_client=True, sudden=True),
+    Situation(THREE_MACHINES, ALL_BUT_ONE, "f", dead="ab", restarted="cdef", power_loss=True),
     Situation(THREE_MACHINES, "one on new disks", "a", new_disk="ab"),
     Situation(THREE_MACHINES, "own machine cut off", "f", cut_off="ef"),
     Situation(
