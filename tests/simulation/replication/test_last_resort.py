@@ -1,6 +1,7 @@
 """A write has a partial read only if its client reaches no node that has a read quorum."""
 
-from contextlib import contextmanager
+import asyncio
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -77,6 +78,46 @@ def test_partial_read_goes_to_the_node_that_reaches_the_most_replicas():
         assert all(client.table("t").set(key, b"1").partial_read for key in KEYS)
         assert node_of(cluster, "c").env.counters.partial_writes == 0
         assert total(cluster, "partial_writes") == len(KEYS)
+
+
+@pytest.mark.parametrize("seconds", [0.3, 3])
+def test_key_stays_on_one_node_while_no_node_has_a_quorum(seconds):
+    with with_table("set") as (cluster, client):
+        tags = client.sets("t")
+        tags.get_many(KEYS)
+        for name in "ab":
+            cut_off_from_peers(cluster, name)
+        cluster.sleep(10)
+        for key in KEYS:
+            tags[key].add("pen")
+            cluster.sleep(seconds)
+            tags[key].discard("pen")
+        copies = [client.local_get_many("t", KEYS, node=name) for name in "abc"]
+        assert not any(one.values for of_node in copies for one in of_node)
+
+
+def test_writes_of_a_key_do_not_wait_for_one_that_is_stuck_on_a_frozen_node():
+    async def seconds_of(client, key, number):
+        began = cluster.now
+        with suppress(kvorum.OutcomeUnknown):
+            await client.maps("t")[key].change({"x": number})
+            return (cluster.now - began) / 1e6
+
+    async def write(key):
+        async with kvorum.aconnect(cluster.addresses) as client:
+            await client.table("t").get_many(KEYS)
+            cluster.pause("ab", at_once=True)
+            changes = []
+            for number in range(30):
+                changes.append(asyncio.create_task(seconds_of(client, key, number)))
+                await client.runtime.sleep(100_000)
+            return [one for one in await asyncio.gather(*changes) if one is not None]
+
+    for key in KEYS[:3]:
+        with with_table("map") as (cluster, _):
+            durations = asyncio.run(write(key))
+        assert len(durations) > 25
+        assert max(durations) < 2.5
 
 
 def test_lone_node_refuses_only_one_write_a_second_and_counts_the_partial_ones():

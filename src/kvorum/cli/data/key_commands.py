@@ -356,9 +356,9 @@ def _expiry_to_remove(client: Client, record: RecordName, write: WriteOptions) -
         if table_named(client, record.table).ttl_seconds:
             return None
         get = make_get(table_name(record.table), *record.keys, None, write.sloppy)
-        found: Found[bytes] = client.runtime.run(get.before_write(write.w or 0))
+        found: Found[bytes] = client.runtime.run(get)
     except KvorumError:
-        return None  # The touch needs the same table and replicas, and reports its own error.
+        return None  # The touch then reports its own error, or its partial read.
     return found.expires_at
 
 

@@ -55,6 +55,8 @@ class KeyOrder:
             earlier.later = later
         if later is not None:
             later.earlier = earlier
+            if put.is_concurrent and earlier is not None:
+                later.is_concurrent = True  # The write that it followed has bypassed ``earlier``.
             self.unblock(later)
         elif earlier is not None:
             self._latest[put.order_key] = earlier

@@ -64,16 +64,14 @@ class PartialReads:
 
     def choose(self, request: Request[Any], now: int) -> NodeConnection | None:
         """Route a request to a node with the best offer, if there is one."""
-        for connection in self.best_offers(request, now):
-            request.to_owner = self._routes.is_owner(request, connection)
-            return connection
-        return None
+        offers = self.best_offers(request, now)
+        return self._routes.choose_among(request, offers, now) if offers else None
 
     def has_alternative(self, request: Request[Any], now: int) -> bool:
         """Return whether a node that has not refused the request may yet serve it in time."""
         routes, failures = self._routes, request.failures
-        if now - failures.offered_at >= request.deadline - now:
-            return False  # Keep half of the time for the partial read.
+        if 2 * now >= request.submitted_at + request.deadline:
+            return False  # Keep half of the timeout for the partial read.
         for other in routes.candidates(request):
             has_refused = other in failures.offers or (
                 other in failures.tried and other not in failures.timed_out
@@ -85,8 +83,13 @@ class PartialReads:
 
     def accept(self, request: Request[Any], now: int) -> None:
         """Let the writes of the request's table use its best offers."""
+        offers = self.best_offers(request, now)
         self.active_until = now + QUORUM_FAILURE_PENALTY_US
-        self._accepted[request.table_id] = self.best_offers(request, now), self.active_until
+        self._accepted[request.table_id] = offers, self.active_until
+        for connection in offers:
+            # These nodes are equally good, so each key must stay with its usual one. On another
+            # node, a removal would miss the client's earlier writes.
+            connection.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US
 
 
 def _is_silent(connection: NodeConnection, now: int) -> bool:

@@ -375,8 +375,19 @@ class Routes:
         request.to_owner = chosen is not None and chosen.member in owners
         return chosen
 
-    def is_owner(self, request: Request[Any], connection: NodeConnection) -> bool:
-        return connection.member in self._owners(request)
+    def choose_among(
+        self, request: Request[Any], connections: list[NodeConnection], now: int
+    ) -> NodeConnection:
+        """Return the one of these connections that most likely has the client's earlier writes."""
+        owners = self._owners(request)
+        preferred = [self.own_writes.connection_for(request, now)]
+        preferred += [self._by_member[member] for member in owners]
+        chosen = connections[0]
+        for connection in reversed(preferred):
+            if connection is not None and connection in connections:
+                chosen = connection
+        request.to_owner = chosen.member in owners
+        return chosen
 
     def _may_avoid_slow_nodes(self, request: Request[Any]) -> bool:
         """Return whether a request may go to another owner of its key if the first one is slow.

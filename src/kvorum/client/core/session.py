@@ -897,13 +897,14 @@ class ClientSession(PendingRequests):
         if other in request.failures.tried and other not in request.failures.timed_out:
             other = None
         offers = self._partial_reads.best_offers(request, now)
-        if other is not None and offers and other.is_overdue(now):
+        is_last_resort = bool(offers) and not self._partial_reads.has_alternative(request, now)
+        if is_last_resort or (offers and other is not None and other.is_overdue(now)):
             other = None
         if other is None:
             self.routes.want_untried(request, now)
         self._open_wanted()
         if other is None and offers:
-            if self._partial_reads.has_alternative(request, now):
+            if self._partial_reads.has_alternative(request, now):  # A node may be connecting now.
                 self._park(request, State.FAILING_OVER, now + RECHECK_US)
                 return
             self._partial_reads.accept(request, now)
