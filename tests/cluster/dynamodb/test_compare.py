@@ -216,3 +216,8 @@ def test_wrong_argument_is_named(pair, monkeypatch, options, code, named):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "any")
     result = pair.run(*options.format(source=pair.source).split())
     assert (result.code, named in result.err) == (code, True), result.err
+
+
+def test_missing_boto3_is_reported_with_its_extra(pair, monkeypatch):
+    monkeypatch.setattr("kvorum.cli.compare.command.find_spec", lambda name: None)
+    assert_mentions(pair.run().err, "boto3", "[compare]")
