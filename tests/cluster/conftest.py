@@ -19,6 +19,7 @@ QUICK = {
     "test_check_of_passing_tests.py",
     "test_data_editors.py",
     "test_dynamodb_commands.py",
+    "test_dynamodb_node_setups.py",
     "test_http_clients.py",
     "test_internal_errors.py",
     "test_lambda_invoke.py",

@@ -34,9 +34,11 @@ def table(create):
 def pytest_unconfigure(config):
     print("exit status", int(config.pluginmanager.get_plugin("session").exitstatus))
 """
-# The name of each function begins with its verdict.
+# The name of each function begins with its verdict. dynamodb_suites/twins has the same functions in
+# JavaScript, for ``kvorum dynamodb check``.
 PROGRAM = """
 import asyncio
+import copy
 import json
 import logging
 
@@ -48,6 +50,9 @@ def _query(table, **more):
 def _delete(table, names="12"):
     requests = [{"DeleteRequest": {"Key": {"pk": "a", "sk": name}}} for name in names]
     return table.meta.client.batch_write_item(RequestItems={table.name: requests})
+
+def create(client, **table):
+    client.create_table(**table)
 
 def _next_key(page):
     return page.get("LastEvaluatedKey")
@@ -72,6 +77,18 @@ async def unproved_coroutine(table):
     await asyncio.sleep(0.001)
     return page["Items"]
 
+def unproved_logged_page(table):
+    page = table.scan()
+    print(json.dumps(page), page)
+    return page["Items"]
+
+def unproved_copied_page(table):
+    page = {**table.scan()}
+    return page["Items"]
+
+def unproved_cloned_page(table):
+    return copy.deepcopy(table.scan())["Items"]
+
 def unproved_batch_of_one(table):
     _delete(table, "1")
 
@@ -90,6 +107,30 @@ async def bug_in_coroutine(table):
 def bug_in_gets(table):
     keys = [{"pk": "a", "sk": name} for name in "12"]
     return table.meta.client.batch_get_item(RequestItems={table.name: {"Keys": keys}})["Responses"]
+
+def bug_in_logged_batch(table):
+    response = _delete(table)
+    print(json.dumps(response), response)
+
+def bug_in_copied_batch(table):
+    response = {**_delete(table)}
+    return response["ResponseMetadata"]["HTTPStatusCode"]
+
+def correct_response_of_batch(table):
+    return _delete(table)
+
+def correct_logged_response(table):
+    page = _query(table)
+    print(page["Count"], json.dumps(page))
+    return page
+
+def correct_loop_over_copies(table):
+    page = {**_query(table)}
+    items = page["Items"]
+    while "LastEvaluatedKey" in page:
+        page = {**_query(table, ExclusiveStartKey=page["LastEvaluatedKey"])}
+        items += page["Items"]
+    return items
 
 def correct_limit(table):
     return _query(table, Limit=10)["Items"]
@@ -184,6 +225,27 @@ def test_table(invalid, number):
 def test_assertion(number):
     assert ["x", "y"][number] == "z"
 """
+INVALID_TABLES = """
+import boto3
+import pytest
+from botocore.exceptions import ClientError
+
+import shop
+
+client = boto3.client("dynamodb", endpoint_url="http://127.0.0.1:1")
+TABLE = {
+    "KeySchema": [{"AttributeName": "pk", "KeyType": "HASH"}],
+    "AttributeDefinitions": [{"AttributeName": "pk", "AttributeType": "S"}],
+}
+
+@pytest.mark.parametrize("name", ["one", "two"])
+def test_own_table(name):
+    client.create_table(TableName=name, **TABLE)
+
+def test_table_of_program():
+    with pytest.raises(ClientError, match="ValidationException"):
+        shop.create(client, TableName="three", **TABLE)
+"""
 
 
 def check(folder, tests, *options):
@@ -208,7 +270,7 @@ def test_ignored_partial_results_are_reported_although_all_tests_pass(tmp_path):
     assert by_place(document["findings"]) == expected, output
     assert sorted(one["function"] for one in document["unproved"]) == functions("unproved"), output
     assert document["risks"] == document["errors"] == document["inconclusive_tests"] == []
-    assert "3 bugs, 0 risks, 8 unproved" in output
+    assert "5 bugs, 0 risks, 11 unproved" in output
     assert "exit status 1" in output
 
 
@@ -218,6 +280,20 @@ def test_unproved_findings_do_not_fail_the_run_and_reach_the_controller_of_xdist
     output, document = check(tmp_path, TESTS, *options)
     assert [*by_place(document["unproved"])] == [("unproved_scan", "short-pages")], output
     assert "exit status 0" in output
+
+
+def test_option_fails_the_run_for_unproved_findings(tmp_path):
+    output, _ = check(tmp_path, TESTS, "--kvorum-fail-on-unproved", "-k", "unproved_scan")
+    assert "1 passed" in output
+    assert "exit status 1" in output
+
+
+def test_invalid_table_of_a_test_is_accepted_and_reported_once(tmp_path):
+    output, document = check(tmp_path, INVALID_TABLES, "-n", "1")
+    assert "3 passed" in output
+    (mistake,) = document["table_mistakes"]
+    assert (mistake["tables"], "ReadCapacityUnits" in mistake["error"]) == (["one", "two"], True)
+    assert output.count(mistake["error"]) == 1
 
 
 def test_failures_on_the_plain_node_are_grouped_by_error_and_line(tmp_path):

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.node.child_processes import free_ports
+from tests.cluster.test_check_of_passing_tests import functions
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import KVORUM
 from tests.support.requirements import NODE_SUITE_MODULES, requires
@@ -21,7 +22,13 @@ pytestmark = pytest.mark.timeout(600)
 SUITES = Path(__file__).with_name("dynamodb_suites")
 LOAD = ("--load", SUITES / "tables")
 MANUAL = Path(__file__).parents[2] / "docs" / "dynamodb-testing.md"
-ENVIRONMENT = {"AWS_EC2_METADATA_DISABLED": "true", "CGO_ENABLED": "0"}
+ENVIRONMENT = {
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "CGO_ENABLED": "0",
+    "TURBO_TELEMETRY_DISABLED": "1",
+    "TURBO_NO_UPDATE_NOTIFIER": "1",
+    "npm_config_update_notifier": "false",
+}
 
 
 def dynamodb(*words, cwd=None):
@@ -56,7 +63,7 @@ def assert_has_planted_findings(report):
         for key, level in {"findings": "bug", "risks": "risk", "unproved": "unproved"}.items()
         for one in report[key]
     }
-    assert "listCarelessly" in report["findings"][0]["function"]
+    assert "listCarelessly" in report["unproved"][0]["function"]
 
 
 @requires("node-suites")
@@ -80,16 +87,45 @@ def test_node_test_runner_gets_the_lines_of_typescript_from_source_maps(project)
 
 
 @requires("node-suites")
-def test_node_example_of_the_manual_shows_its_finding_and_passes_after_the_fix(project):
-    section = MANUAL.read_text().partition("## With npm test")[2]
-    program, test, _, report, fix = re.findall(r"^```\w+\n(.*?)^```$", section, re.M | re.S)[:5]
-    (project / "package.json").write_text('{"scripts": {"test": "node --test orders.test.mjs"}}')
-    (project / "orders.test.mjs").write_text(test)
-    (project / "orders.mjs").write_text(program)
-    done = dynamodb("check", *LOAD, "--", "npm", "test", cwd=project)
+@pytest.mark.parametrize("runner", ["mocha --timeout=0 shop.test.js", "jest --testTimeout=400000"])
+def test_javascript_functions_get_the_same_verdicts_as_their_python_twins(tmp_path, runner):
+    folder = shutil.copytree(SUITES / "twins", tmp_path / "twins")
+    (folder / "package.json").write_text('{"jest": {"cacheDirectory": "cache"}}')
+    (folder / "node_modules").symlink_to(NODE_SUITE_MODULES)
+    defined = re.findall(r"\b((?:bug|unproved|correct)_\w+)\(", (folder / "shop.js").read_text())
+    # The command does not judge PartiQL, and JavaScript has no batch writer.
+    only_python = ["correct_batch_writer", "unproved_select"]
+    assert sorted(defined + only_python) == functions(("bug", "unproved", "correct"))
+    report = check(*LOAD, "--", *f"node_modules/.bin/{runner}".split(), cwd=folder)
+    found = {
+        key: sorted(one["function"] for one in report[key])
+        for key in ("findings", "risks", "unproved")
+    }
+    unproved = [name for name in functions("unproved") if name not in only_python]
+    assert found == {"findings": functions("bug"), "risks": [], "unproved": unproved}
+
+
+def write_example_of_manual(folder):
+    """Write the files of the example, and return its command, its report and its fix."""
+    section = MANUAL.read_text().partition("## With npm test")[2].partition("\n### ")[0]
+    _, *files, command, report, fix = re.findall(r"^```\w+\n(.*?)^```$", section, re.M | re.S)
+    for text in files:
+        name = re.match(r"(?://|#) (\S+)\n", text)
+        (folder / (name[1] if name else "package.json")).write_text(text)
+    (folder / "node_modules").symlink_to(NODE_SUITE_MODULES)
+    return command.splitlines()[-1].split(), report, fix
+
+
+@requires("node-suites")
+def test_node_example_of_the_manual_shows_its_finding_and_passes_after_the_fix(tmp_path):
+    command, report, fix = write_example_of_manual(tmp_path)
+    words, program = command[command.index("check") :], tmp_path / "orders.mjs"
+    done = dynamodb(*words, cwd=tmp_path)
     assert (done.returncode, report in done.stdout) == (1, True), done.stdout
-    (project / "orders.mjs").write_text(re.sub(r"(?m)^  const page.*\n.*\n", fix, program))
-    done = dynamodb("check", *LOAD, "--", "npm", "test", cwd=project)
+    done = dynamodb(*[word for word in words if word != "--fail-on-unproved"], cwd=tmp_path)
+    assert (done.returncode, "1 unproved" in done.stdout) == (0, True), done.stdout
+    program.write_text(re.sub(r"(?m)^  const page.*\n.*\n", fix, program.read_text()))
+    done = dynamodb(*words, cwd=tmp_path)
     assert done.returncode == 0, done.stdout
 
 
@@ -101,12 +137,12 @@ def test_go_findings_name_the_operation_the_table_and_the_shape():
         for key in ("findings", "risks", "unproved")
     }
     assert subjects == {
-        "findings": [
-            (None, "BatchWriteItem on orders (DeleteRequest)"),
-            (None, "Query on orders (key customer = ? AND id > ?)"),
-        ],
+        "findings": [(None, "BatchWriteItem on orders (DeleteRequest)")],
         "risks": [],
-        "unproved": [(None, "Scan on orders")],
+        "unproved": [
+            (None, "Query on orders (key customer = ? AND id > ?)"),
+            (None, "Scan on orders"),
+        ],
     }
 
 
@@ -134,6 +170,12 @@ def test_check_without_calls_fails():
     done = dynamodb("check", "--", "true")
     assert done.returncode == 1
     assert_mentions(done.stdout, "AWS_ENDPOINT_URL_DYNAMODB", "--listen-port")
+
+
+def test_run_without_calls_warns_and_keeps_the_exit_code():
+    done = dynamodb("run", "--", "true")
+    assert done.returncode == 0
+    assert_mentions(done.stderr, "turbo", "NODE_OPTIONS", "AWS_ENDPOINT_URL_DYNAMODB")
 
 
 def test_run_passes_a_signal_on_and_keeps_the_node_until_the_command_has_ended():

@@ -142,7 +142,7 @@ CHECKS: dict[str, Check] = {
     "node": _runs("node --version"),
     "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
     "event-source-replacements": _runs(f"test -d {NODE_MODULES}/event-source-polyfill"),
-    "node-suites": lambda: _try(f"{NODE_SUITE_MODULES}/.bin/esbuild", "--version"),
+    "node-suites": lambda: _try(f"{NODE_SUITE_MODULES}/.bin/mocha", "--version"),
     # The emulator cannot be tried, because it starts its server even with --help.
     "lambda-emulator": lambda: (
         _try("node", "--check", LAMBDA_RUNTIME)

@@ -21,6 +21,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="like --kvorum-check, but risks fail the run too",
     )
+    group.addoption(
+        "--kvorum-fail-on-unproved",
+        action="store_true",
+        help="like --kvorum-check, but unproved findings, such as an ignored next page, fail the "
+        "run too",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -59,7 +59,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def is_checked(options: Namespace) -> bool:
     """Return whether the run looks for bugs (see ``check_plugin.py``)."""
-    return bool(options.kvorum_check or options.kvorum_fail_on_risks)
+    return bool(
+        options.kvorum_check or options.kvorum_fail_on_risks or options.kvorum_fail_on_unproved
+    )
 
 
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
@@ -88,6 +90,12 @@ def _redirect_if_wanted(config: pytest.Config, options: Namespace) -> None:
     patch = stack.enter_context(pytest.MonkeyPatch.context())
     redirect(patch, node)
     config.stash[LIFETIMES] = TableLifetimes(patch, node)
+    if is_checked(options):
+        from kvorum.testing.check.lenient_tables import LenientTables
+        from kvorum.testing.strict.call_sites import CallSites
+
+        sites = CallSites(config.rootpath, config.getini(LIBRARIES))
+        config.pluginmanager.register(LenientTables(patch, sites))
 
 
 @contextmanager

@@ -10,7 +10,8 @@ from kvorum.api.emulator.behaviors import Behavior
 from kvorum.testing.command.calls import is_test
 from kvorum.testing.command.forwarding import Request, Response
 from kvorum.testing.command.probes import Probes
-from kvorum.testing.command.verdicts import Use, document_of, judge_calls
+from kvorum.testing.command.script_functions import function_at
+from kvorum.testing.command.verdicts import Use, document_of, judge_calls, unjudged_calls
 from kvorum.testing.strict.accepted_findings import AcceptedFindings
 from kvorum.testing.strict.call_sites import Line
 
@@ -60,11 +61,16 @@ def batch(count):
 @pytest.mark.parametrize(
     ("items", "members", "use", "levels"),
     [
-        (3, {}, None, ["findings"]),
+        (3, {}, None, ["unproved"]),
         (2, {}, None, ["unproved"]),
         (1, {}, None, []),
         (3, {"Limit": 3}, None, []),
-        (3, {}, Use(is_read=True), ["findings"]),
+        (3, {}, Use(is_read=True), ["unproved"]),
+        (3, {}, Use(is_copied=True), ["unproved"]),
+        (3, {}, Use(is_read=True, is_paginated=True), []),
+        (3, {}, Use(is_read=True, is_handed_over=True), []),
+        (3, {}, Use(is_read=True, library="a-mapper"), []),
+        (3, {}, Use(is_read=True, library="electrodb"), ["unproved"]),
         (0, {}, Use(is_read=True), ["unproved"]),
         (3, {}, Use(is_read=True, is_asked=True), []),
         (3, {}, Use(), []),
@@ -78,6 +84,65 @@ def test_level_of_a_scan_without_a_next_request(items, members, use, levels):
     assert [*check.report()] == levels
 
 
+def test_page_whose_key_only_a_library_has_read_is_counted_as_unjudged():
+    check = Check()
+    for use in (Use(library="a-mapper"), Use(library="a-mapper", is_asked=True), Use()):
+        use.is_read = True
+        check.call("Scan", {"TableName": "orders"}, use)
+    check.call("Scan", {"TableName": "orders", "Limit": 3}, Use(library="a-mapper", is_read=True))
+    assert unjudged_calls(check.probes.calls, check.uses) == {"a-mapper": 1}
+
+
+@pytest.mark.parametrize(("use", "is_corrected"), [(None, True), (Use(), False)])
+def test_invalid_table_is_corrected_unless_the_program_creates_it(use, is_corrected):
+    check, table = Check(), {"TableName": "orders", "KeySchema": [], "AttributeDefinitions": []}
+    check.call("CreateTable", table, use)
+    assert (check.received != [table], bool(check.probes.table_mistakes)) == (is_corrected,) * 2
+
+
+def function_in(folder, source):
+    """Return the function around the call of ``scan``."""
+    (file := folder / "shop.ts").write_text(source)
+    return function_at(Line("shop.ts", source.partition("scan(")[0].count("\n") + 1, "", str(file)))
+
+
+@pytest.mark.parametrize(
+    ("source", "is_mentioned"),
+    [
+        ("function a() {\n  do {\n    if (x) {\n      scan()\n    }\n  } while (Key)\n}", True),
+        ("async a(\n  b: B,\n): Promise<C> {\n  await db\n    .scan()\n  Key\n}", True),
+        ("a = () => {\n  while (\n    b\n  ) {\n    scan()\n  }\n  Key\n}", True),
+        ("function a() {\n  scan()\n}\nfunction b() {\n  Key\n}", False),
+        ("class A {\n  a() { scan() }\n  b() { Key }\n}", False),
+        ("function a() {\n  scan() // Key\n  /*\n  Key */\n}", False),
+    ],
+)
+def test_only_the_code_of_the_enclosing_function_counts(tmp_path, source, is_mentioned):
+    assert function_in(tmp_path, source).mentions("Key") == is_mentioned
+
+
+@pytest.mark.parametrize(
+    ("body", "is_returned"),
+    [
+        ("return db\n    .scan({\n      a,\n    })\n    .promise();", True),
+        (
+            "const page: Page = await scan();\n  return {\n    body: JSON.stringify(page),\n  };",
+            True,
+        ),
+        ("const all = (a: A): Promise<B> => scan(a);", True),
+        ("const calls = parts.map((part) => scan(part));\n  return Promise.all(calls);", True),
+        ("calls.push(scan());\n  const all = await Promise.all(calls);\n  return all;", True),
+        ("calls.push(scan());\n  return (await Promise.all(calls)).length;", False),
+        ("calls.push(scan());\n  await Promise.all(calls);", False),
+        ("return scan().then(() => true);", False),
+        ("const page = await scan();\n  log(JSON.stringify(page));\n  return page.Items;", False),
+        ("await Promise.all(parts.map((part) => scan(part)));", False),
+    ],
+)
+def test_function_that_returns_its_response_is_recognized(tmp_path, body, is_returned):
+    assert function_in(tmp_path, f"function a() {{\n  {body}\n}}").returns_response == is_returned
+
+
 def test_one_call_that_reads_the_key_clears_its_line():
     check = Check()
     check.call("Scan", {"TableName": "orders"}, Use(is_read=True))
@@ -85,7 +150,7 @@ def test_one_call_that_reads_the_key_clears_its_line():
     assert check.report() == {}
 
 
-@pytest.mark.parametrize(("worker", "levels"), [("1", []), ("2", ["findings"])])
+@pytest.mark.parametrize(("worker", "levels"), [("1", []), ("2", ["unproved"])])
 def test_only_the_same_worker_can_request_the_next_page(worker, levels):
     check = Check()
     key = check.call("Scan", {"TableName": "orders"}, worker="1")["LastEvaluatedKey"]
@@ -138,7 +203,7 @@ def test_generated_table_names_give_one_finding():
     check = Check()
     for name in ("orders-1767225600", "orders-1b4e28ba-2fa1-11d2-883f-0016d3cca427"):
         check.call("Scan", {"TableName": name})
-    (problem,) = check.report()["findings"]
+    (problem,) = check.report()["unproved"]
     assert problem.startswith("Scan on orders-* ")
 
 

@@ -13,20 +13,32 @@ from kvorum.cli.framework.error_handling import REFUSED, using
 from kvorum.cli.framework.output import BOLD, RED, Styled, out
 from kvorum.cli.local.dynamodb import Parameters, SeedFolder, table_loader
 from kvorum.errors import CommandFailed, SettingsInvalid
-from kvorum.testing.check.report import finding_lines, title_of
+from kvorum.testing.check.report import finding_lines, mistake_lines, title_of
+from kvorum.testing.check.table_mistakes import by_error
 from kvorum.testing.command import verdicts
 from kvorum.testing.command.gateway import Gateway
 from kvorum.testing.command.probes import Probes
-from kvorum.testing.command.process import Settings, run_command
+from kvorum.testing.command.process import SHARED_DYNALITE, Settings, run_command
 from kvorum.testing.command.worker_nodes import NO_WORKER, WorkerNodes
 from kvorum.testing.strict.accepted_findings import AcceptedFindings
 from kvorum.testing.strict.findings import counted, how_to_accept, write_document
 
 NO_CALLS: Final = (
-    "No DynamoDB call reached the node, so nothing was checked. The tests may mock their client, "
-    "or come from a cache, which go test -count=1 avoids. Outside Node.js, a client must use the "
-    "endpoint in AWS_ENDPOINT_URL_DYNAMODB. If it has a fixed endpoint, such as localhost:8000, "
-    "add --listen-port 8000."
+    "No DynamoDB call reached kvorum. The tests may mock their client, or come from a cache, which "
+    "go test -count=1 and turbo --force avoid. Otherwise, their calls went elsewhere, possibly to "
+    "AWS. In Node.js, that happens if a script replaces NODE_OPTIONS and also bypasses the node in "
+    "PATH. Other clients must use the endpoint in AWS_ENDPOINT_URL_DYNAMODB, which old SDKs "
+    "ignore. If a client has a fixed endpoint, such as localhost:8000, add --listen-port 8000."
+)
+NO_PRELOAD: Final = (
+    "A JavaScript SDK called without kvorum's preload, so its workers shared one node, its calls "
+    "have no lines, and clients with another endpoint were not redirected. If a script sets "
+    'NODE_OPTIONS, keep the old value, as in NODE_OPTIONS="$NODE_OPTIONS --no-warnings". The '
+    "preload also misses other runtimes than Node.js, and clients that use fetch."
+)
+DYNALITE_NOT_RESET: Final = (
+    "dynalite forgets its tables when it closes, but a shared node keeps them. If tests failed "
+    "because a table exists already, omit --shared-node."
 )
 ONLY_TESTS: Final = "Nothing was checked, because all calls came from test code or node_modules."
 
@@ -42,6 +54,11 @@ Accepted = Annotated[
     "--accept ENTRY",
     "Accept findings, as in 'src/cart.ts:12 short-pages' or 'carts:Scan short-pages'. The place is "
     "PATH[:LINE or FUNCTION] or TABLE[:OPERATION]. Repeat the option for each one.",
+]
+FailOnUnproved = Annotated[
+    bool,
+    "--fail-on-unproved",
+    "Exit with 1 for unproved findings too, such as a Query that ignores its next page.",
 ]
 FindingsFile = Annotated[Path | None, "--findings FILE", "Also write the report as JSON."]
 
@@ -65,6 +82,7 @@ class _Run(NamedTuple):
 
     exit_code: int
     has_calls: bool
+    warnings: list[str]  # The signs that calls have missed the nodes, or shared one.
     explanations: list[dict[str, Any]]
     uses: dict[str, verdicts.Use]
 
@@ -77,9 +95,11 @@ def run(command: Words, options: NodeOptions) -> int:
 
     Exits with the command's exit code.
     """
-    exit_code = _run(command, options, None, frozenset()).exit_code
-    out.json({"command_exit_code": exit_code})
-    return exit_code
+    result = _run(command, options, None, frozenset())
+    for warning in result.warnings:
+        out.note(warning)
+    out.json({"command_exit_code": result.exit_code, "warnings": result.warnings})
+    return result.exit_code
 
 
 def check(
@@ -88,6 +108,7 @@ def check(
     behaviors: Behaviors = None,
     accept: Accepted = None,
     findings: FindingsFile = None,
+    fail_on_unproved: FailOnUnproved = False,
 ) -> int:
     """Run a test command, such as npm test, and report the program's DynamoDB bugs.
 
@@ -95,7 +116,7 @@ def check(
     further pages or unprocessed items, also if their tests pass. In Node.js, it names their lines.
 
     Exits with the command's exit code if that is not 0. Otherwise, it exits with 1 if it has found
-    a bug, or if no call has reached a node.
+    a bug, or if no call has reached a node. An ignored next page is unproved, and not a bug.
     """
     chosen, accepted = _behaviors(behaviors or []), _accepted(accept or [])
     probes = Probes(Path.cwd(), accepted)
@@ -104,14 +125,22 @@ def check(
     if result.exit_code:
         judged += verdicts.judge_explanations(result.explanations, probes.lines)
     document = verdicts.document_of(judged, has_failed=result.exit_code != 0)
-    document |= {"checked_calls": len(probes.calls), "command_exit_code": result.exit_code}
+    unjudged = verdicts.unjudged_calls(probes.calls, result.uses)
+    document |= {
+        "table_mistakes": by_error(probes.table_mistakes),
+        "checked_calls": len(probes.calls) - sum(unjudged.values()),
+        "unjudged_calls": unjudged,
+        "warnings": result.warnings + [ONLY_TESTS] * (result.has_calls and not probes.calls),
+        "command_exit_code": result.exit_code,
+    }
     for message in accepted.invalid_comments:
         out.note(message)
-    _show(document, result.has_calls)
+    _show(document, fail_on_unproved)
     if findings is not None:
         with using(findings):
             write_document(findings, document)
-    return result.exit_code or (REFUSED if document["findings"] or not result.has_calls else 0)
+    has_failed = document["findings"] or (fail_on_unproved and document["unproved"])
+    return result.exit_code or (REFUSED if has_failed or not result.has_calls else 0)
 
 
 def _behaviors(names: list[str]) -> frozenset[Behavior]:
@@ -145,7 +174,13 @@ def _run(
         if gateway.errors:
             raise CommandFailed(min(gateway.errors))
         uses = verdicts.read_uses(Path(folder), Path.cwd())
-        return _Run(exit_code, gateway.has_calls, nodes.explanations(), uses)
+        signs = {
+            NO_CALLS: not gateway.has_calls,
+            NO_PRELOAD: gateway.lacks_preload,
+            DYNALITE_NOT_RESET: exit_code != 0 and Path(folder, SHARED_DYNALITE).exists(),
+        }
+        warnings = [warning for warning, applies in signs.items() if applies]
+        return _Run(exit_code, gateway.has_calls, warnings, nodes.explanations(), uses)
 
 
 def _silenced(load: Callable[[str], None] | None) -> Callable[[str], None]:
@@ -160,12 +195,13 @@ def _silenced(load: Callable[[str], None] | None) -> Callable[[str], None]:
     return load_silently
 
 
-def _show(document: dict[str, Any], has_calls: bool) -> None:
+def _show(document: dict[str, Any], fails_on_unproved: bool) -> None:
     out.json(document)
     out.line()
     out.line(Styled(title_of(document), RED if document["findings"] else BOLD))
     findings = [*document["findings"], *document["risks"], *document["unproved"]]
-    for line in finding_lines(document, True, "--findings FILE"):
+    option = None if fails_on_unproved else "--fail-on-unproved"
+    for line in finding_lines(document, True, "--findings FILE", option):
         out.line(line)
     for line in how_to_accept(findings, comment="//"):
         out.line(line)
@@ -174,11 +210,19 @@ def _show(document: dict[str, Any], has_calls: bool) -> None:
             "A call without a line may be a test's own. To accept its finding, add: "
             f"--accept 'TABLE:OPERATION {lineless['behavior']}'"
         )
+    for line in mistake_lines(document["table_mistakes"]):
+        out.line(line)
     if calls := document["checked_calls"]:
         out.line(f"Checked {counted(calls, 'DynamoDB call')}.")
-    else:
-        out.line(ONLY_TESTS if has_calls else NO_CALLS)
-    if calls and document["command_exit_code"]:
+    if unjudged := document["unjudged_calls"]:
+        out.line(
+            f"Could not judge {counted(sum(unjudged.values()), 'call')}, because only a library "
+            f"({', '.join(unjudged)}) looked for the next page. To judge such calls, use --with "
+            "short-pages, and tests that read at least three items."
+        )
+    for warning in document["warnings"]:
+        out.line(warning)
+    if (calls or unjudged) and document["command_exit_code"]:
         out.line(
             f"The command failed with exit code {document['command_exit_code']}. To see whether it "
             "fails without the check too, use kvorum dynamodb run."

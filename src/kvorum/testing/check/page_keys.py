@@ -28,7 +28,7 @@ from kvorum.api.emulator.behaviors import Behavior
 from kvorum.api.emulator.trial import Cause
 from kvorum.base.overrides import override
 from kvorum.testing.botocore_requests import has_botocore
-from kvorum.testing.check.partial_results import Handling, Observation
+from kvorum.testing.check.partial_results import Evidence, Observation
 from kvorum.testing.strict.call_sites import SDKS, CallSite, Line
 from kvorum.testing.strict.call_stacks import PAGINATORS as PAGE_ITERATORS
 
@@ -106,23 +106,24 @@ class _Page:
 
     def observation(self) -> Observation:
         usage, line = self.use()
-        # A correct loop may end before it asks for the key, because it has found its item.
         is_prepared = any(
             frame is not None and self.member in frame.f_code.co_consts
             for one, frame in self.site.frames
             if one == line or frame in self.returned_by
         )
-        if usage is Usage.HANDED_OVER:
-            handling = Handling.HANDLED
-        elif self.is_batch and self.has_key:
-            # The end of a function in another thread is not seen.
-            is_certain = usage is Usage.DROPPED and self.has_left_function and not is_prepared
-            handling = Handling.DROPPED if is_certain else Handling.NOTICED
-        elif self.is_fetched or self.is_continued or is_prepared:
-            handling = Handling.HANDLED
-        else:
-            handling = Handling.IGNORED
-        return Observation(self.cause, line, handling)
+        has_unprocessed_items = self.is_batch and self.has_key
+        evidence = Evidence(
+            has_unprocessed_items,
+            is_handed_over=usage is Usage.HANDED_OVER,
+            is_asked=(
+                usage is not Usage.DROPPED
+                if has_unprocessed_items
+                else self.is_fetched or self.is_continued
+            ),
+            is_prepared=is_prepared,
+            is_gone=self.has_left_function,  # The end of a function in another thread is not seen.
+        )
+        return Observation(self.cause, line, evidence.handling)
 
 
 class _WatchedDict(dict[str, Any]):

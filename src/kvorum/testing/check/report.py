@@ -12,6 +12,9 @@ from kvorum.testing.strict.findings import SHOWN_MAX, counted, description_of, p
 TESTS_SHOWN_MAX: Final = 5
 # The parts of a message that differ between tests, such as generated names.
 WORDS_WITH_DIGITS: Final = re.compile(r"[\w-]*\d[\w-]*")
+# Suites often put a UUID, a time or a random number into their table names. A report must not
+# depend on these parts.
+GENERATED: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{8,}|\d{3,}")
 
 
 class Failure(TypedDict):
@@ -43,9 +46,12 @@ def title_of(document: dict[str, Any]) -> str:
 
 
 def finding_lines(
-    document: dict[str, Any], fails_on_risks: bool, json_option: str
+    document: dict[str, Any], fails_on_risks: bool, json_option: str, unproved_option: str | None
 ) -> Iterator[str]:
-    """Describe the bugs, risks and unproved findings. ``json_option`` writes the document."""
+    """Describe the bugs, risks and unproved findings. ``json_option`` writes the document.
+
+    ``unproved_option`` makes unproved findings fail the run. It is None if they do so already.
+    """
     bugs, risks, unproved = document["findings"], document["risks"], document["unproved"]
     if bugs:
         yield "Bugs, which go wrong within one call of the program:"
@@ -53,9 +59,19 @@ def finding_lines(
         yield from description_of(bug)
     effect = "" if fails_on_risks else " They fail no test."
     yield from _briefly(f"Risks, which depend on how the program is called.{effect}", risks)
-    yield from _briefly("Unproved findings, which may lose items. They fail no test.", unproved)
+    effect = f" They fail the run only with {unproved_option}." if unproved_option else ""
+    yield from _briefly(f"Unproved findings, which may lose items.{effect}", unproved)
     if any(findings[SHOWN_MAX:] for findings in (bugs, risks, unproved)):
         yield f"To list all of them, add {json_option}."
+
+
+def mistake_lines(mistakes: list[dict[str, Any]]) -> Iterator[str]:
+    """Describe the invalid tables that the check has corrected, given them ``by_error``."""
+    if mistakes:
+        yield "AWS would refuse these tables of the tests, which the check has accepted:"
+    for mistake in mistakes:
+        first, *others = mistake["tables"]
+        yield f"    {first}{f' and {len(others)} more' * bool(others)}: {mistake['error']}"
 
 
 def failure_lines(groups: list[dict[str, Any]]) -> Iterator[str]:

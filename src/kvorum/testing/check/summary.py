@@ -15,9 +15,11 @@ from kvorum.testing.check.report import (
     failure_lines,
     finding_lines,
     grouped,
+    mistake_lines,
     names_of_tests,
     title_of,
 )
+from kvorum.testing.check.table_mistakes import TableMistake, by_error
 from kvorum.testing.strict.findings import (
     Finding,
     FindingList,
@@ -57,11 +59,14 @@ class Summary:
         self._outcomes: dict[str, CheckOutcome] = {}  # By test.
         self._failed: dict[str, Failure] = {}  # The first failure of each test.
         self._failed_in_strict_mode: set[str] = set()  # Those that are marked as fully strict.
-        self._has_failed_the_run = False
+        self._table_mistakes: list[TableMistake] = []
+        self._fails_on_unproved = config.getoption("--kvorum-fail-on-unproved")
+        self._reason_for_failure = ""  # Empty unless the check fails a run whose tests have passed.
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if outcome := getattr(report, "kvorum_check_outcome", None):
             self._outcomes[report.nodeid] = outcome
+        self._table_mistakes += getattr(report, "kvorum_table_mistakes", ())
         if report.failed:
             is_marked = report.nodeid not in self._outcomes and hasattr(
                 report, "kvorum_strict_outcome"
@@ -76,10 +81,14 @@ class Summary:
             return
         if name := self._config.getoption("--kvorum-findings"):
             write_document(self._config.invocation_params.dir / name, self._document())
-        has_bugs = any(outcome["unnoticed_bugs"] for outcome in self._outcomes.values())
-        if has_bugs and session.exitstatus == pytest.ExitCode.OK:
+        if session.exitstatus != pytest.ExitCode.OK:
+            return
+        if any(outcome["unnoticed_bugs"] for outcome in self._outcomes.values()):
+            self._reason_for_failure = "bugs"
+        elif self._fails_on_unproved and self._document()["unproved"]:
+            self._reason_for_failure = "unproved findings"
+        if self._reason_for_failure:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
-            self._has_failed_the_run = True
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         if self._outcomes:
@@ -112,13 +121,16 @@ class Summary:
             "failed_tests_without_findings": sorted(failed),
             "errors": grouped(failed.items()),
             "inconclusive_tests": sorted(inconclusive),
+            "table_mistakes": by_error(self._table_mistakes),
         }
 
     def _lines(self, document: dict[str, Any]) -> Iterator[str]:
         findings = [*document["findings"], *document["risks"], *document["unproved"]]
         fails_on_risks = self._config.getoption("--kvorum-fail-on-risks")
-        yield from finding_lines(document, fails_on_risks, "--kvorum-findings FILE")
+        option = None if self._fails_on_unproved else "--kvorum-fail-on-unproved"
+        yield from finding_lines(document, fails_on_risks, "--kvorum-findings FILE", option)
         yield from how_to_accept(findings)
+        yield from mistake_lines(document["table_mistakes"])
         yield from failure_lines(document["errors"])
         yield from names_of_tests(
             document["inconclusive_tests"],
@@ -131,8 +143,8 @@ class Summary:
             yield f"Checked the program's DynamoDB calls in {tests}, with {runs}."
         elif not findings and not document["errors"]:
             yield NOTHING_CHECKED
-        if self._has_failed_the_run:
-            yield "The run fails because of its bugs, although no test has failed."
+        if reason := self._reason_for_failure:
+            yield f"The run fails because of its {reason}, although no test has failed."
 
 
 def _failure_in(report: pytest.TestReport) -> Failure:

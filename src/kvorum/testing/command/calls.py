@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path, PurePosixPath
 from typing import Final
 from urllib.parse import unquote
@@ -10,6 +11,7 @@ import msgspec
 
 from kvorum.api.emulator.behaviors import Behavior
 from kvorum.api.emulator.item_calls import BATCHES, PAGES
+from kvorum.testing.check.report import GENERATED
 from kvorum.testing.command.forwarding import Document, Request
 from kvorum.testing.strict.call_sites import Line
 
@@ -22,9 +24,6 @@ TEST_FILE: Final = re.compile(
     r"(^|[._-])(tests?|spec)[.-]|^(jest|vitest)[.-]|^(setup|global)[._-]?(tests?|setup|teardown)",
     re.IGNORECASE,
 )
-# Suites often put a UUID, a time or a random number into their table names. A report must not
-# depend on these parts.
-GENERATED: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{8,}|\d{3,}")
 PLACEHOLDER: Final = re.compile(r"[#:]\w+")
 # For each kind of condition, its members as an expression and in the legacy form.
 KEY_CONDITION: Final = ("KeyConditionExpression", "KeyConditions")
@@ -46,9 +45,11 @@ class Call:
     has_filter: bool
     has_succeeded: bool = False  # Set only for the pages and batches that are to be judged.
     needs_one_page: bool = False
-    reads_collection: bool = False  # Whether a page had more items than a short page has.
     was_partial: bool = False  # Whether the response had a next page or unprocessed items.
     missing_follow_ups: int = 0
+    # Whether a loop has looked for the items again after this batch has deleted them. It would have
+    # found the unprocessed ones, if the check had not deleted them too.
+    is_rechecked: bool = False
 
     @property
     def behavior(self) -> Behavior | None:
@@ -67,6 +68,15 @@ class Call:
     def is_exempt(self) -> bool:
         """Whether a test has made the call, or a package on its own, such as a preset of jest."""
         return is_test(self.lines[0]) if self.lines else bool(self.watch_id)
+
+    @property
+    def lines_of_program(self) -> list[Line]:
+        return [*takewhile(lambda line: not is_test(line), self.lines)]
+
+    @property
+    def entry(self) -> list[tuple[str, str]]:
+        """The file and name of the function that the test has called, if that is known."""
+        return [(line.file, line.function) for line in self.lines_of_program[-1:]]
 
     @property
     def places(self) -> list[Line]:

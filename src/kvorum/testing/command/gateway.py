@@ -17,6 +17,7 @@ from kvorum.testing.command.worker_nodes import NO_WORKER, WorkerNodes
 
 HOST: Final = "127.0.0.1"
 WORKER_HEADER: Final = "x-kvorum-worker"
+JAVASCRIPT_SDKS: Final = ("aws-sdk-js/", "aws-sdk-nodejs/")  # In the header User-Agent.
 STOP_POLL_SECONDS: Final = 0.05
 
 # Responds to a DynamoDB request of a worker, with the help of a function that reaches its node.
@@ -40,6 +41,7 @@ class Gateway(ThreadingTCPServer):
         self._nodes = nodes
         self._interceptor = interceptor
         self.has_calls = False
+        self.lacks_preload = False  # Whether a JavaScript SDK has called without ``preload.cjs``.
         self.errors: set[str] = set()  # The reasons for which requests could not be forwarded.
 
     @contextmanager
@@ -70,6 +72,9 @@ class Gateway(ThreadingTCPServer):
         if not request.operation:
             return send(request)
         self.has_calls = True
+        agent = request.headers.get("user-agent", "")
+        if WORKER_HEADER not in request.headers and any(sdk in agent for sdk in JAVASCRIPT_SDKS):
+            self.lacks_preload = True
 
         def send_call(call: Request) -> Response:
             response = send(call)

@@ -6,6 +6,7 @@
 "use strict";
 
 const { AsyncLocalStorage } = require("async_hooks");
+const childProcess = require("child_process");
 const fs = require("fs");
 const http = require("http");
 const https = require("https");
@@ -13,8 +14,9 @@ const Module = require("module");
 const path = require("path");
 const { fileURLToPath } = require("url");
 
-// See the class Settings in process.py.
-const settings = JSON.parse(process.env.KVORUM_TEST_COMMAND || "null");
+// See the class Settings and the function _environment in process.py.
+const encodedSettings = process.env.KVORUM_TEST_COMMAND;
+const settings = JSON.parse(encodedSettings || "null");
 const gateway = settings && new URL(settings.endpoint);
 
 const WORKER_HEADER = "x-kvorum-worker";
@@ -32,17 +34,49 @@ const CLIENTS = ["DynamoDBClient", "DynamoDBDocumentClient", "DynamoDBStreamsCli
 const CAPTURED_FRAMES_MAX = 60;
 const SENT_FRAMES_MAX = 10;
 const FRAME = /^\s*at (?:async )?(?:[^/]*? \()?((?:file:\/\/)?\/.*):(\d+):\d+\)?$/;
+const PACKAGE = /.*\/node_modules\/((?:@[^/]+\/)?[^/]+)\//;
+const SDK_PACKAGE = /^(@aws-sdk\/|@smithy\/|aws-sdk$|jmespath$)/;
+const PAGINATOR = /\/node_modules\/@(aws-sdk|smithy)\/.*\/pagination\/|\bmakePaged(Client)?Request\b/;
+// Names the node of a dynalite server, for the process that runs it and for its children.
+const DYNALITE_VARIABLE = "KVORUM_TEST_DYNALITE";
 
 // Test suites replace these with mocks, so keep the originals.
-const { appendFileSync, existsSync, writeFileSync } = fs;
+const { appendFileSync, existsSync, unlinkSync, writeFileSync } = fs;
+const { spawnSync } = childProcess;
 const plainRequest = http.request;
+
+// ---- Child processes
+
+// The launcher of node_launcher.py must come first, also after a package manager has changed PATH.
+function withLauncher(folders) {
+  const others = folders.split(path.delimiter).filter((one) => one !== settings.launcher_folder);
+  return [settings.launcher_folder, ...others].join(path.delimiter);
+}
+
+// Tools such as yarn and cross-env may replace NODE_OPTIONS and start Node.js without the launcher.
+function keepPreloadInChildren() {
+  if (settings.launcher_folder && process.env.PATH) process.env.PATH = withLauncher(process.env.PATH);
+  const { spawn } = childProcess.ChildProcess.prototype;
+  childProcess.ChildProcess.prototype.spawn = function (options) {
+    const variables = new Map(options?.envPairs?.map((pair) => pair.split(/(?<=.)=(.*)/s)));
+    // Leave an environment alone that was built from scratch, or is that of another command.
+    if (variables.get("KVORUM_TEST_COMMAND") !== encodedSettings) return spawn.call(this, options);
+    const nodeOptions = variables.get("NODE_OPTIONS") || "";
+    if (!nodeOptions.includes(path.basename(__filename))) {
+      variables.set("NODE_OPTIONS", `${settings.preload_option} ${nodeOptions}`);
+    }
+    if (settings.launcher_folder && variables.get("PATH")) variables.set("PATH", withLauncher(variables.get("PATH")));
+    if (process.env[DYNALITE_VARIABLE]) variables.set(DYNALITE_VARIABLE, process.env[DYNALITE_VARIABLE]);
+    return spawn.call(this, { ...options, envPairs: [...variables].map((pair) => pair.join("=")) });
+  };
+}
 
 // ---- Workers
 
 function workerId() {
-  // jest and vitest set these variables only after this file was loaded.
-  const { VITEST_POOL_ID, JEST_WORKER_ID } = process.env;
-  return (settings.isolates_workers && (VITEST_POOL_ID || JEST_WORKER_ID)) || "";
+  // jest and vitest set their variables only after this file was loaded.
+  const { [DYNALITE_VARIABLE]: dynalite, VITEST_POOL_ID, JEST_WORKER_ID } = process.env;
+  return (settings.isolates_workers && (dynalite || VITEST_POOL_ID || JEST_WORKER_ID)) || "";
 }
 
 // Blocks until the worker's node is running. Otherwise, its start would count toward the time limit
@@ -53,7 +87,7 @@ function waitForNode() {
   if (!worker || existsSync(marker)) return;
   const options = JSON.stringify({ headers: { [WORKER_HEADER]: worker }, agent: false });
   const script = `http.get(${JSON.stringify(settings.endpoint)}, ${options}, (one) => one.resume())`;
-  require("child_process").spawnSync(process.execPath, ["-e", script], { env: {} });
+  spawnSync(process.execPath, ["-e", script], { env: {} });
   ifRunning(() => writeFileSync(marker, ""));
 }
 
@@ -66,6 +100,61 @@ function ifRunning(write) {
   }
 }
 
+// ---- dynalite
+
+// A dynalite server has tables of its own, and forgets them when it closes, which jest-dynalite does
+// after each test file. A process therefore borrows a node for its servers, and returns it empty.
+// The id of its worker would not do, because the packages of a monorepo use the same ids at once.
+function replaceDynalite() {
+  const listening = new Set();
+  let lock = null; // The file that reserves the borrowed node.
+
+  function borrowNode() {
+    if (!settings.isolates_workers) ifRunning(() => writeFileSync(path.join(settings.folder, "shared-dynalite"), ""));
+    // The tables of a globalSetup must reach the nodes of all workers.
+    const isGlobalSetup = !workerId() && /\b(jest|vitest)(\.m?js)?$/.test(process.argv[1]);
+    if (!settings.isolates_workers || isGlobalSetup) return;
+    for (let number = 1; !lock && existsSync(settings.folder); number++) {
+      const file = path.join(settings.folder, `dynalite-${number}`);
+      try {
+        writeFileSync(file, "", { flag: "wx" });
+        lock = file;
+        process.env[DYNALITE_VARIABLE] = path.basename(file);
+        waitForNode();
+      } catch (error) {
+        if (error.code !== "EEXIST") throw error;
+      }
+    }
+  }
+
+  function returnNode(done) {
+    const options = { method: "POST", headers: { [WORKER_HEADER]: workerId() }, agent: false };
+    const file = lock;
+    lock = null;
+    delete process.env[DYNALITE_VARIABLE];
+    const request = plainRequest(`${settings.endpoint}/kvorum/reset`, options, (response) => {
+      if (response.statusCode === 200) ifRunning(() => unlinkSync(file));
+      response.resume().on("end", done);
+    });
+    request.on("error", done).end(); // The node then stays reserved, so no test gets its tables.
+  }
+
+  const { createServer } = http;
+  http.createServer = function (...parameters) {
+    const server = createServer.apply(this, parameters);
+    if (callStack().packages[0] !== "dynalite") return server;
+    borrowNode(); // Do it now, because `listen` may be called within the time limit of a test.
+    const { listen, close } = server;
+    server.listen = (...options) => (borrowNode(), listening.add(server), listen.apply(server, options));
+    server.close = (callback) => {
+      if (!listening.delete(server) || listening.size || !lock) return close.call(server, callback);
+      returnNode(() => close.call(server, callback));
+      return server;
+    };
+    return server;
+  };
+}
+
 // ---- Calls and their responses
 
 const currentCall = new AsyncLocalStorage();
@@ -73,11 +162,12 @@ const currentCall = new AsyncLocalStorage();
 const threadName = `${process.pid}-${process.hrtime.bigint()}`;
 let callCount = 0;
 
-// Returns the frames of the project. Each has an id of its function, and a `line` for calls.py.
+// Returns the `frames` of the project, each with an id of its function and a `line` for calls.py.
+// `packages` are those of the frames that the project has called, with the innermost first.
 //
 // Node.js and the test runners apply source maps only when they format a stack, but jest then also
 // replaces the names of functions. The stack is therefore taken twice: as text, and from V8.
-function projectFrames() {
+function callStack() {
   const { stackTraceLimit, prepareStackTrace } = Error;
   Error.stackTraceLimit = CAPTURED_FRAMES_MAX;
   const texts = String(new Error().stack).split("\n").slice(1);
@@ -85,9 +175,13 @@ function projectFrames() {
   const sites = new Error().stack;
   Object.assign(Error, { stackTraceLimit, prepareStackTrace });
   const frames = [];
+  const packages = [];
   for (const [index, text] of texts.entries()) {
     const [, location, number] = FRAME.exec(text) || [];
-    if (!location || location.includes("/node_modules/") || location === __filename) continue;
+    if (!location || location === __filename) continue;
+    const [, name] = PACKAGE.exec(location) || [];
+    if (name && !frames.length) packages.push(name);
+    if (location.includes("/node_modules/")) continue;
     const file = location.startsWith("file:") ? fileURLToPath(location) : location;
     const site = texts.length === sites.length ? sites[index] : undefined;
     frames.push({
@@ -95,7 +189,8 @@ function projectFrames() {
       line: [file, Number(number), site?.getFunctionName?.() || "<anonymous>"],
     });
   }
-  return frames.slice(0, SENT_FRAMES_MAX);
+  const isPaginated = texts.some((text) => PAGINATOR.test(text));
+  return { frames: frames.slice(0, SENT_FRAMES_MAX), packages, isPaginated };
 }
 
 function stackHeader(frames) {
@@ -104,14 +199,9 @@ function stackHeader(frames) {
 
 function newCall() {
   const id = `${threadName}-${++callCount}`;
-  const frames = projectFrames();
-  return { id, frames, operation: "", headers: { ...stackHeader(frames), [CALL_HEADER]: id } };
-}
-
-// Returns the line that reads a response or, if its function has made the call, that of the call.
-function readerOf(call) {
-  const readers = projectFrames().slice(0, 1);
-  return readers.map((reader) => (call.frames.find(({ id }) => id === reader.id) || reader).line);
+  const { frames, packages, isPaginated } = callStack();
+  if (isPaginated) record({ call: id, kind: "paginated" });
+  return { id, frames, packages, operation: "", headers: { ...stackHeader(frames), [CALL_HEADER]: id } };
 }
 
 // Events are written at once, because test runners kill their workers without notice.
@@ -120,29 +210,71 @@ function record(event) {
   ifRunning(() => appendFileSync(file, `${JSON.stringify(event)}\n`));
 }
 
+const proxies = new WeakSet();
+
+function proxyOf(target, traps) {
+  const proxy = new Proxy(target, traps);
+  proxies.add(proxy);
+  return proxy;
+}
+
 // Only a proxy can notice a read of an absent member without making that member appear.
+//
+// It records that the result is "read", that the member with the rest is "asked" for, that the
+// unprocessed items are "opened" by the project, and that the whole response is "copied" or logged.
 function watched(response, call) {
   const rest = REST[call.operation];
   if (!rest || typeof response !== "object" || response === null) return response;
-  let isAsked = false;
-  let isRead = false;
-  const note = (member) => {
-    if (member === rest && !isAsked) {
-      isAsked = true;
-      record({ call: call.id, is_asked: true });
-    } else if (RESULTS.has(member) && !isRead) {
-      isRead = true;
-      record({ call: call.id, reader: readerOf(call) });
-    }
+  const recorded = new Set();
+  const note = (kind) => {
+    if (recorded.has(kind)) return;
+    const { frames: [frame], packages: [name = ""] } = callStack();
+    if (kind === "opened" && name) return;
+    const library = SDK_PACKAGE.test(name) ? "" : name;
+    // The library that has made the call may look for the rest in its copy.
+    if (kind === "copied" && library && call.packages.includes(library)) kind = "asked";
+    // After a library, the project may still ask.
+    const key = kind === "asked" ? kind + library : kind;
+    if (recorded.has(key)) return;
+    recorded.add(key);
+    // Within the function that has made the call, the line of the call stands for all others.
+    const line = frame && (call.frames.find(({ id }) => id === frame.id) || frame).line;
+    record({ call: call.id, kind, library, line });
   };
-  const noting = (trap) => (target, member) => (note(member), trap(target, member));
-  return new Proxy(response, {
-    get: noting(Reflect.get),
-    has: noting(Reflect.has),
-    getOwnPropertyDescriptor: noting(Reflect.getOwnPropertyDescriptor),
-    // A copy of the response cannot be followed, so it gets the benefit of the doubt.
-    ownKeys: (target) => (note(rest), Reflect.ownKeys(target)),
+  const noteMember = (member) => (member === rest ? note("asked") : RESULTS.has(member) && note("read"));
+  // A copy first lists the members, and then reads each of them once.
+  let uncopied = new Set();
+  const unprocessed = rest.startsWith("Unprocessed") && response[rest];
+  const watchedUnprocessed = unprocessed && proxyOf(unprocessed, {
+    get: (target, table) => ({}.hasOwnProperty.call(target, table) && note("opened"), target[table]),
   });
+  return proxyOf(response, {
+    get(target, member) {
+      const value = target[member];
+      if (uncopied.delete(member)) return value;
+      noteMember(member);
+      // A proxy must return the very members of a frozen object.
+      return unprocessed && value === unprocessed && !Object.isFrozen(target) ? watchedUnprocessed : value;
+    },
+    has: (target, member) => (uncopied.has(member) || noteMember(member), member in target),
+    getOwnPropertyDescriptor(target, member) {
+      if (!uncopied.has(member)) noteMember(member);
+      return Reflect.getOwnPropertyDescriptor(target, member);
+    },
+    ownKeys(target) {
+      note("copied");
+      uncopied = new Set(Reflect.ownKeys(target));
+      return [...uncopied];
+    },
+  });
+}
+
+// structuredClone refuses proxies.
+function allowClones() {
+  const { structuredClone } = globalThis;
+  if (!structuredClone) return;
+  globalThis.structuredClone = (...values) =>
+    structuredClone(...values.map((value) => (proxies.has(value) ? { ...value } : value)));
 }
 
 // ---- The AWS SDKs
@@ -199,8 +331,8 @@ function watchModules() {
     // jest loads the modules of each test file anew, with a loader of its own.
     if (file.endsWith("/jest-runtime/build/index.js")) watchJest(this.exports.default || this.exports);
     // This preset would wait forever for DynamoDB Local to respond at a port of its own.
-    if (file.endsWith("/@shelf/jest-dynamodb/lib/utils/wait-for-localhost.js")) {
-      this.exports.default = async () => {};
+    if (/\/@shelf\/jest-dynamodb\/(lib\/(utils\/)?)?wait-for-localhost\.js$/.test(file)) {
+      this.exports = Object.assign(async () => {}, { default: async () => {} });
     }
     return result;
   };
@@ -224,7 +356,7 @@ function labels(headers, operation) {
   if (!settings.is_check || header(headers, STACK_HEADER)) return {};
   const call = currentCall.getStore();
   // The response of an unknown client cannot be watched.
-  if (!call) return stackHeader(projectFrames());
+  if (!call) return stackHeader(callStack().frames);
   call.operation = operation;
   return call.headers;
 }
@@ -270,10 +402,15 @@ function nameWorkerInFetch() {
 }
 
 if (settings) {
+  keepPreloadInChildren();
+  replaceDynalite();
   redirect(http);
   redirect(https);
   Module.syncBuiltinESMExports();
   nameWorkerInFetch();
   watchModules();
-  if (settings.is_check) process.setSourceMapsEnabled?.(true);
+  if (settings.is_check) {
+    allowClones();
+    process.setSourceMapsEnabled?.(true);
+  }
 }

@@ -17,9 +17,10 @@ import msgspec
 
 from kvorum.api.emulator import request_headers
 from kvorum.api.emulator.behaviors import Behavior
-from kvorum.api.emulator.strict.pages import PAGE_ITEMS
+from kvorum.testing.check.table_mistakes import TableMistake, corrected
 from kvorum.testing.command.calls import Call, call_of
 from kvorum.testing.command.forwarding import TARGET, Document, Request, Response, Send
+from kvorum.testing.command.script_functions import function_at
 from kvorum.testing.strict.accepted_findings import AcceptedFindings
 from kvorum.testing.strict.call_sites import Line
 
@@ -48,9 +49,12 @@ class Probes:
         self._lock = Lock()
         self.calls: list[Call] = []  # All calls of the program.
         self.lines: dict[str, Line] = {}  # By the caller that explanations repeat.
+        self.table_mistakes: list[TableMistake] = []
         # The calls that wait for each follow-up, by the worker. The latest call is last.
         self._waiting: dict[tuple[str, Hashable], list[Call]] = {}
         self._last_probed: dict[tuple[str, bytes], Call] = {}  # By the worker and the body.
+        # For each worker, the body of its last Query or Scan, and the deletes that have followed.
+        self._last_read: dict[str, tuple[bytes, list[Call]]] = {}
         self._retried_twice: set[Hashable] = set()
         self._key_counts: dict[str, int] = {}  # By table.
 
@@ -61,6 +65,12 @@ class Probes:
             follow_ups = [*_follow_ups(call.operation, document)]
         except (msgspec.DecodeError, AttributeError, LookupError, TypeError, ValueError):
             return send(request)  # It is compressed, or malformed, which the node will report.
+        # A call without a line may be a test's own. The program's mistakes must fail as in AWS.
+        if call.operation == "CreateTable" and (call.is_exempt or not call.lines):
+            body, mistakes = corrected(request.body)
+            request = request._replace(body=body)
+            with self._lock:
+                self.table_mistakes += mistakes
         if call.is_exempt:
             return send(request.exempt())
         with self._lock:
@@ -69,7 +79,10 @@ class Probes:
             earlier = self._last_probed.get((worker, request.body))
             # A repeated batch may be a retry of the whole batch, which must succeed in the end. It
             # may also be the call of another test, which must not excuse the earlier call.
-            is_repeated = earlier is not None and earlier.missing_follow_ups > 0
+            is_repeated = bool(
+                earlier and earlier.missing_follow_ups and earlier.entry == call.entry
+            )
+            self._note_rechecks(call, request.body, worker)
             for follow_up in follow_ups:
                 waiting = self._waiting.get((worker, follow_up))
                 if waiting and waiting[-1] is not earlier:
@@ -80,6 +93,19 @@ class Probes:
         if call.behavior is Behavior.SHORT_PAGES:
             return self._read_page(exchange)
         return self._run_batch(exchange, is_repeated)
+
+    def _note_rechecks(self, call: Call, body: bytes, worker: str) -> None:
+        """Recognize a loop that reads and deletes items until there are none."""
+        last_body, deletes = self._last_read.get(worker, (b"", []))
+        if call.details == "DeleteRequest":
+            deletes.append(call)
+        elif call.behavior is Behavior.SHORT_PAGES:
+            self._last_read[worker] = body, []
+            if body == last_body and any(
+                function_at(one).is_in_loop for one in call.lines_of_program
+            ):
+                for batch in deletes:
+                    batch.is_rechecked = batch.entry == call.entry
 
     def _labeled(self, request: Request, call: Call, accepted: frozenset[Behavior]) -> Request:
         if call.lines:
@@ -110,7 +136,6 @@ class Probes:
             call.needs_one_page = not call.has_filter
             return response
         call.needs_one_page = scanned <= 1 and self._names_primary_key(exchange)
-        call.reads_collection = scanned > PAGE_ITEMS or key is not None
         # A watched response needs no key, which would fail a test that expects none. A single item
         # is mostly the result of a lookup, and not a part of a collection.
         if key is None and not call.watch_id and scanned > 1:

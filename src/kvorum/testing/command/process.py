@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,10 +13,13 @@ from typing import Final, NamedTuple
 
 from kvorum.base.operating_system import is_in_foreground
 from kvorum.errors import SettingsInvalid
+from kvorum.testing.command.node_launcher import write_launcher
 from kvorum.testing.dynamodb import UNSET_VARIABLES, variables_for
 
 PRELOAD: Final = Path(__file__).with_name("preload.cjs")
 SETTINGS_VARIABLE: Final = "KVORUM_TEST_COMMAND"
+# ``preload.cjs`` creates this file in the folder if a dynalite server cannot get a node of its own.
+SHARED_DYNALITE: Final = "shared-dynalite"
 
 
 class Settings(NamedTuple):
@@ -29,10 +33,9 @@ class Settings(NamedTuple):
 
 def run_command(words: Sequence[str], settings: Settings, is_stdout_reserved: bool) -> int:
     """Return the command's exit code. Raises ``SettingsInvalid`` if it cannot start."""
+    variables, stdout = _environment(settings), sys.stderr if is_stdout_reserved else None
     try:
-        process = subprocess.Popen(
-            words, env=_environment(settings), stdout=sys.stderr if is_stdout_reserved else None
-        )
+        process = subprocess.Popen(words, env=variables, stdout=stdout)
     except OSError as error:
         raise SettingsInvalid(f"cannot run {words[0]!r}: {error.strerror}") from None
 
@@ -54,9 +57,12 @@ def run_command(words: Sequence[str], settings: Settings, is_stdout_reserved: bo
 def _environment(settings: Settings) -> dict[str, str]:
     variables = {name: value for name, value in os.environ.items() if name not in UNSET_VARIABLES}
     preload = f"--require {json.dumps(str(PRELOAD), ensure_ascii=False)}"
-    return {
-        **variables,
-        **variables_for(settings.endpoint),
-        "NODE_OPTIONS": f"{preload} {variables.get('NODE_OPTIONS', '')}".strip(),
-        SETTINGS_VARIABLE: json.dumps(settings._asdict()),
-    }
+    has_launcher = os.name == "posix" and shutil.which("node") is not None
+    launcher_folder = str(Path(settings.folder, "bin")) if has_launcher else ""
+    shared = settings._asdict() | {"preload_option": preload, "launcher_folder": launcher_folder}
+    own = variables_for(settings.endpoint) | {SETTINGS_VARIABLE: json.dumps(shared)}
+    if has_launcher:
+        write_launcher(Path(launcher_folder), preload, own, SETTINGS_VARIABLE)
+        variables["PATH"] = os.pathsep.join([launcher_folder, *os.get_exec_path()])
+    variables["NODE_OPTIONS"] = f"{preload} {variables.get('NODE_OPTIONS', '')}".strip()
+    return variables | own

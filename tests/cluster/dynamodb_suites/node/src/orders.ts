@@ -30,12 +30,12 @@ function puts(orders: Order[]) {
 }
 
 export async function listCarelessly(customer: string) {
-  const page = await documents.send(new QueryCommand(byCustomer(customer))); // bug: short-pages
+  const page = await documents.send(new QueryCommand(byCustomer(customer))); // unproved: short-pages
   return page.Items;
 }
 
 export async function listThroughHelper(customer: string) {
-  const { Items } = await query(customer); // bug: short-pages
+  const { Items } = await query(customer); // unproved: short-pages
   return Items;
 }
 
@@ -94,7 +94,7 @@ export async function saveWithOneRetry(orders: Order[]) {
   const first = await documents.send(new BatchWriteCommand({ RequestItems: puts(orders) }));
   if (first.UnprocessedItems.orders) {
     const retry = new BatchWriteCommand({ RequestItems: first.UnprocessedItems });
-    await documents.send(retry); // bug: unprocessed-items
+    await documents.send(retry); // unproved: unprocessed-items
   }
 }
 
