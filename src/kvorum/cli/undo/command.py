@@ -139,7 +139,8 @@ def undo(
     If the command is interrupted, run it again with the same times; nothing is reverted twice.
 
     Without a date, --since means today, or yesterday if that is at most 12 hours ago. --until needs
-    no date if its time has occurred only once after --since. The command prints the complete times.
+    no date if its time has occurred only once after --since, on the same day or within 12 hours.
+    The command prints the complete times.
 
     With --json, the command prints a line for each changed key, and then a line with the counts.
     """

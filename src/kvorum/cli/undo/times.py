@@ -71,6 +71,12 @@ def end_moment(until: PeriodTime, start: datetime, now: datetime) -> datetime:
             f"--until {until}: this time has occurred on several days after --since; add the "
             f'date, as in "{first.date()} {until}" or "{latest.date()} {until}"'
         )
+    # A slip such as "--since 14:30:10 --until 14:30" would otherwise cover a whole day.
+    if latest == first and first.date() != began.date() and first - began > DAY / 2:
+        raise SettingsInvalid(
+            f"--until {until}: on the day of --since, this time is not later than --since. If you "
+            f'mean the next day, write "{first.date()} {until}"'
+        )
     # If it has not occurred at all, the caller refuses it as too early or too late for that day.
     return _on_day("--until", first.date() if latest == first else began.date(), until)
 
