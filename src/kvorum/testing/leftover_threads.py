@@ -3,8 +3,8 @@
 Such a thread is stopped with an exception that ``except Exception`` does not catch. With an
 ordinary error, a consumer would retry forever, and a lock would report that it was lost.
 
-Python ignores a ``SystemExit`` that ends a thread, but pytest turns it into a warning in whichever
-test runs at that time. This module therefore keeps the exception from Python's exception hooks.
+pytest turns an exception that ends a thread into a warning in whichever test runs at that time.
+This module therefore keeps the exception from Python's exception hooks.
 """
 
 import asyncio
@@ -21,8 +21,12 @@ CLUSTER_ENDED: Final = (
 _stopped_threads: Final[WeakSet[threading.Thread]] = WeakSet()
 
 
-class ClusterEnded(SystemExit):
-    """Raised in a thread that has outlived its test, when it uses that test's cluster."""
+class ClusterEnded(asyncio.CancelledError):
+    """Raised in a thread that has outlived its test, when it uses that test's cluster.
+
+    It is a cancellation, because ``asyncio.to_thread`` passes it on to the waiting task. A
+    ``SystemExit`` would stop that task's event loop, which later tests may still need.
+    """
 
 
 class _FilteredHook:
@@ -32,7 +36,7 @@ class _FilteredHook:
         self._hook = hook
 
     def __call__(self, report: Any) -> None:
-        is_stop = issubclass(report.exc_type, ClusterEnded | asyncio.CancelledError)
+        is_stop = issubclass(report.exc_type, asyncio.CancelledError)
         if not is_stop or threading.current_thread() not in _stopped_threads:
             self._hook(report)
 

@@ -26,8 +26,9 @@ from time import monotonic, sleep
 from types import FrameType
 from typing import Any, Final, Self
 
+from kvorum.errors import Refused
 from kvorum.simulator.runtime.scheduler import Schedule
-from kvorum.testing.leftover_threads import stopping_error
+from kvorum.testing.leftover_threads import CLUSTER_ENDED, stopping_error
 
 # The interval between checks of whether the other threads are asleep.
 SLEEP_POLL_SECONDS: Final = 0.00005
@@ -123,13 +124,25 @@ class ThreadScheduler:
         with self._guard:
             self._leftovers = self._other_threads()
             self.is_over = True
-        if self._leftovers:
-            self._wait(lambda: len(self._waiting) == 1)
+            # Later waits do not count, because a thread that is not stopped may sleep in a loop.
+            interrupted = set(self._waiting.values())
+
+        def are_all_released() -> bool:
+            waiting = dict(self._waiting)
+            return self._leftovers.isdisjoint(waiting) and interrupted.isdisjoint(waiting.values())
+
+        if self._leftovers or interrupted:
+            self._wait(are_all_released)
 
     def _other_threads(self) -> set[threading.Thread]:
-        """Return the other threads that the test has started, or that wait for the cluster."""
+        """Return the other threads that the test has started, or that wait for the cluster.
+
+        A daemon thread that is older than the cluster is left out. It may serve later tests too,
+        and it cannot keep the process from exiting.
+        """
         started = set(threading.enumerate()) - self._bystanders
-        return started.union(list(self._waiting)) - {threading.current_thread()}
+        waiting = {thread for thread in list(self._waiting) if not thread.daemon}
+        return (started | waiting) - {threading.current_thread()}
 
     def stop_if_left_over(self) -> None:
         """Stop the current thread or task if its thread has outlived the cluster."""
@@ -178,20 +191,25 @@ class ThreadScheduler:
         )
 
     def wait_for_time(self, time: int, condition: Condition) -> None:
-        """Return at a virtual time, or earlier if the condition holds."""
-        schedule = self._schedule
+        """Return at a virtual time, or earlier if the condition holds or the cluster ends."""
+        schedule, was_over = self._schedule, self.is_over
         with self:
             # The simulator checks its stop condition only after an event, so schedule an empty
             # event at the target time.
             schedule.at(max(time, schedule.now), lambda: None)
-        self.wait_until(lambda: schedule.now >= time or condition())
+        self.wait_until(lambda: schedule.now >= time or self.is_over != was_over or condition())
 
     def wait_until(self, condition: Condition, is_idle: bool = False) -> None:
-        """Advance virtual time until the condition holds and it is this thread's turn."""
+        """Advance virtual time until the condition holds and it is this thread's turn.
+
+        If the cluster ends first, the thread is stopped if it is left over, or gets ``Refused``.
+        """
+        was_over = self.is_over
         self.stop_if_left_over()
-        thread = threading.current_thread()
-        self._wait(lambda: condition() or (self.is_over and thread in self._leftovers), is_idle)
+        self._wait(lambda: condition() or self.is_over != was_over, is_idle)
         self.stop_if_left_over()
+        if self.is_over != was_over and not condition():
+            raise Refused(CLUSTER_ENDED)
 
     def _wait(self, condition: Condition, is_idle: bool = False) -> None:
         turn = _Waiter(condition, is_idle)

@@ -1,10 +1,11 @@
 """A test may end while its locks, consumers, threads and tasks still use the simulated cluster."""
 
 import asyncio
+import queue
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -152,6 +153,77 @@ def test_waiting_task_is_cancelled_and_its_event_loop_keeps_running() -> None:
         assert waiting.cancelled()
 
     asyncio.run(main())
+
+
+def test_task_that_waits_in_a_thread_is_cancelled_and_its_event_loop_keeps_running() -> None:
+    async def main() -> None:
+        with Cluster(1):
+            table = kvorum.connect().table("default")
+            waiting = asyncio.create_task(asyncio.to_thread(table.wait, "never"))
+            await asyncio.sleep(0)
+        await asyncio.wait([waiting])
+        assert waiting.cancelled()
+
+    asyncio.run(main())
+
+
+def test_daemon_thread_that_is_older_than_the_cluster_is_refused_and_keeps_running() -> None:
+    def work() -> None:
+        for table in iter(tables.get, None):
+            try:
+                table.wait("never", timeout_seconds=3600)
+            except kvorum.Refused as error:
+                errors.append(error)
+
+    tables: queue.Queue[kvorum.Table | None] = queue.Queue()
+    errors: list[kvorum.Refused] = []
+    worker = threading.Thread(target=work, daemon=True)
+    worker.start()
+    for _ in range(2):
+        with Cluster(1) as cluster:
+            tables.put(cluster.client().table("default"))
+    tables.put(None)
+    worker.join()
+    assert len(errors) == 2
+
+
+def test_sleep_of_an_older_daemon_thread_ends_without_an_error() -> None:
+    """If a test replaces ``time.sleep``, the threads of other libraries also sleep this way."""
+
+    def work() -> None:
+        sleep = clusters.get().sleep
+        while not has_ended.is_set():
+            sleep(1)
+        has_woken.set()
+
+    clusters: queue.Queue[Cluster] = queue.Queue()
+    has_ended, has_woken = threading.Event(), threading.Event()
+    thread = threading.Thread(target=work, daemon=True)
+    thread.start()
+    with Cluster(1) as cluster:
+        clusters.put(cluster)
+    has_ended.set()
+    thread.join()
+    assert has_woken.is_set()
+
+
+def test_task_in_an_older_daemon_thread_is_cancelled_and_its_event_loop_keeps_running() -> None:
+    async def connect() -> kvorum.AsyncTable:
+        table = (await kvorum.aconnect()).table("default")
+        await table.get("never")
+        return table
+
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever, daemon=True)
+    thread.start()
+    with Cluster(1):
+        table = asyncio.run_coroutine_threadsafe(connect(), loop).result()
+        waiting = asyncio.run_coroutine_threadsafe(table.wait("never"), loop)
+    with pytest.raises(CancelledError):
+        waiting.result()
+    loop.call_soon_threadsafe(loop.stop)
+    thread.join()
+    loop.close()
 
 
 def test_error_in_the_cleanup_of_a_stopped_thread_is_still_reported(monkeypatch) -> None:
