@@ -108,6 +108,9 @@ def bug_in_gets(table):
     keys = [{"pk": "a", "sk": name} for name in "12"]
     return table.meta.client.batch_get_item(RequestItems={table.name: {"Keys": keys}})["Responses"]
 
+def bug_in_status(table):
+    return _delete(table)["ResponseMetadata"]["HTTPStatusCode"] == 200
+
 def bug_in_logged_batch(table):
     response = _delete(table)
     print(json.dumps(response), response)
@@ -270,7 +273,7 @@ def test_ignored_partial_results_are_reported_although_all_tests_pass(tmp_path):
     assert by_place(document["findings"]) == expected, output
     assert sorted(one["function"] for one in document["unproved"]) == functions("unproved"), output
     assert document["risks"] == document["errors"] == document["inconclusive_tests"] == []
-    assert "5 bugs, 0 risks, 11 unproved" in output
+    assert "6 bugs, 0 risks, 11 unproved" in output
     assert "exit status 1" in output
 
 

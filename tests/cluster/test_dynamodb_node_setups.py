@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -154,6 +155,12 @@ def test_node_of_a_version_manager_runs_and_gets_the_preload(root):
     switch = f'PATH="{root}/shims:$PATH" npm test'
     assert places(check(*LOAD, "--", "sh", "-c", switch, cwd=root)["findings"]) == [BUG]
     assert (root / "used").exists()
+
+
+def test_response_that_only_a_callback_receives_does_not_count_as_returned(root):
+    call = "return new Promise((done) => db.batchWrite({ RequestItems: { orders } }, () => done()))"
+    write(root, package(MOCHA) | {"orders.js": re.sub(r"await db.*\)", call, PROGRAM)})
+    assert places(check(*LOAD, "--", "npm", "test", cwd=root)["findings"]) == [BUG]
 
 
 def test_child_that_gets_other_node_options_from_its_parent_keeps_the_preload(root):

@@ -221,7 +221,8 @@ function proxyOf(target, traps) {
 // Only a proxy can notice a read of an absent member without making that member appear.
 //
 // It records that the result is "read", that the member with the rest is "asked" for, that the
-// unprocessed items are "opened" by the project, and that the whole response is "copied" or logged.
+// unprocessed items are "opened" by the project, and that the whole response is "copied" or logged,
+// or that a promise is "resolved" with it.
 function watched(response, call) {
   const rest = REST[call.operation];
   if (!rest || typeof response !== "object" || response === null) return response;
@@ -252,6 +253,10 @@ function watched(response, call) {
     get(target, member) {
       const value = target[member];
       if (uncopied.delete(member)) return value;
+      if (member === "then" && !recorded.has(member)) {
+        recorded.add(member);
+        record({ call: call.id, kind: "resolved" });
+      }
       noteMember(member);
       // A proxy must return the very members of a frozen object.
       return unprocessed && value === unprocessed && !Object.isFrozen(target) ? watchedUnprocessed : value;

@@ -24,7 +24,9 @@ ASSIGNMENT: Final = re.compile(
 RETURN: Final = re.compile(
     r"\s*(?:return\b|(?:[^(]*[=:]\s*)?(?:async\s*)?(?:\([^()]*\)[^=()]*|[\w$]+\s*)=>\s*[^\s{])"
 )
-TAKES_RESULT: Final = re.compile(r"\.(then|Items|Count|Responses)\b")
+TAKES_RESULT: Final = re.compile(
+    r"\.(then|Items|Count|Responses|\$metadata|\$response|ConsumedCapacity)\b"
+)
 
 
 class Function(NamedTuple):

@@ -36,6 +36,7 @@ class Use:
     is_asked: bool = False
     library: str = ""  # The package that has looked for them, if any.
     is_paginated: bool = False  # Whether the SDK's paginator has made the call.
+    is_resolved: bool = False  # Whether a promise has delivered it, and not only a callback.
     is_copied: bool = False  # Whether anything has gone through all members, as a logger does.
     # Whether a test has received the response, or the project has taken its unprocessed items
     # apart.
@@ -66,6 +67,8 @@ def read_uses(folder: Path, root: Path) -> dict[str, Use]:
             match event.kind:
                 case "paginated":
                     use.is_paginated = True
+                case "resolved":
+                    use.is_resolved = True
                 case "asked" if event.library:
                     use.library = event.library
                 case "asked":
@@ -184,7 +187,7 @@ def _keeper(call: Call, use: Use) -> Line | None:
         function = function_at(line)
         # In ``return itemsOf(await scan())``, another function takes the result.
         is_consumed = use.is_read and use.reader not in call.lines and not function.assigns_response
-        if is_consumed or not function.returns_response:
+        if is_consumed or not use.is_resolved or not function.returns_response:
             return line
     return None
 

@@ -80,6 +80,10 @@ module.exports = {
     return (await db.batchGet({ RequestItems: { orders: { Keys: keysOf("12") } } })).Responses;
   },
 
+  async bug_in_status(db) {
+    return (await remove(db)).$metadata.httpStatusCode === 200;
+  },
+
   async bug_in_logged_batch(db) {
     const response = await remove(db);
     console.log(JSON.stringify(response), response);
