@@ -75,7 +75,7 @@ class Timeline:
 
     def __init__(self, location: BackupPath, list_all: bool = False) -> None:
         """With ``list_all``, ``spans`` shows all missing files from the start."""
-        self._location = location
+        self.location = location
         self.files = LogFiles(location)
         self._listed_from = 0 if list_all else _start_of_newest_log(location)
         self.listed = self.files.stored(self._listed_from)
@@ -163,7 +163,7 @@ class Timeline:
     def missing_file(self, base: BaseId, last_file: int) -> BackupDamaged | None:
         """Return the error for the first file that a restore from a base would not find."""
         if base.name not in self._manifests:
-            return BackupDamaged(f"{self._location / base.name}: this base backup is missing")
+            return BackupDamaged(f"{self.location / base.name}: this base backup is missing")
         missing = self._first_missing(base)
         if missing <= last_file and missing > self._last_needed(base):
             # The base has been retired, so the listing of its log ended before this file.
@@ -357,7 +357,7 @@ class Timeline:
             if nearest
             else "There is no restorable time yet; `kvorum backup list` shows the backups"
         )
-        message = f"{self._location}: {local_text(time)} cannot be restored: {reason}. {advice}"
+        message = f"{self.location}: {local_text(time)} cannot be restored: {reason}. {advice}"
         return NotRestorable(message, cause, before, after)
 
     def _find(self, span: Span, time_us: int) -> tuple[int, SavedPoint]:
@@ -397,7 +397,7 @@ class Timeline:
         wanted = {each for name in tables for each in table_ids_named(catalog.tables, name)}
         is_unaffected = bool(wanted) and wanted <= set(verdict.complete_tables)
         began, ended, until = map(time_of, (point.began_us, point.ended_us, point.until_us))
-        base = read_manifest(self._location / verdict.base.name)
+        base = read_manifest(self.location / verdict.base.name)
         manifest = replace(
             base,
             **asdict(catalog),

@@ -146,10 +146,11 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
     heard = [span for span in later if not span.verdict.is_silent]
     is_brief = all(abs(time_of(span.end_us) - time) <= BRIEF_GAP for span in heard)
     # A base that finished just before the cluster failed can have writes that the log lacks.
-    has_later_base = isinstance(chosen, RestorePoint) and any(
-        span.verdict.base and span.verdict.base.name != chosen.base.name for span in later
-    )
-    is_saved = is_brief and has_later_base
+    later_bases: set[str] = set()
+    if isinstance(chosen, RestorePoint):
+        later_bases = {span.verdict.base.name for span in later if span.verdict.base}
+        later_bases.discard(chosen.base.name)
+    is_saved = bool(later_bases) if is_brief else _has_unlogged_writes(timeline, later_bases)
     if not is_saved and not (heard and _has_changes(timeline, chosen, heard, tables)):
         return f"{gap}. No write to the restored tables was saved in that time"
     if is_brief:
@@ -160,6 +161,15 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
         description = "With these writes; others may be missing, and transactions may be split"
         choices.append(Choice(description, latest))
     raise ChoiceRequired(f"{gap}. Some writes from that time were saved", choices)
+
+
+def _has_unlogged_writes(timeline: Timeline, bases: set[str]) -> bool:
+    """Return whether a base has copied new records after a crash, which has broken the logs."""
+    manifests = readable_manifests(timeline.location / name for name in sorted(bases))
+    return any(
+        manifest.copied_bytes and not (manifest.is_complete or manifest.missing_regions)
+        for _, manifest in manifests
+    )
 
 
 def _has_changes(timeline: Timeline, state: State, later: list[Span], tables: list[str]) -> bool:

@@ -90,6 +90,15 @@ def test_long_gap_without_writes_needs_only_a_note(backup, restore):
     assert "gap" in restore.result.err
 
 
+def test_writes_that_only_a_base_after_a_power_loss_has_need_a_choice(backup, restore):
+    backup.cluster.kill("abc", at_once=True)
+    backup.cluster.start("ab", at_once=True)
+    backup.cluster.sleep(30)
+    backup.client.table("orders").set("late", b"")
+    backup.run(30)
+    assert restore() == [{"early"}, {"early", "late"}]
+
+
 def test_list_merges_brief_gaps_and_keeps_a_long_one_of_other_tables_apart(backup):
     write_during_gap_of_carts(backup, 65)
     for node in "ab":
