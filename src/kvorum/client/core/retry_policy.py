@@ -2,7 +2,8 @@
 
 - A request that a node has shed has written nothing. It is resent with backoff until its timeout.
 - A request that a node cannot serve moves to another node. If none serves it, but one has only just
-  started, the request begins again after a pause, until its timeout.
+  started, or lacks disk space only until a flush has finished, the request begins again after a
+  pause, until its timeout.
 - A read fails once all connected nodes have said that they lack a quorum, even if each refusal
   arrives after the read has moved on.
 - A repeatable request also moves if its response is overdue or its outcome is unknown. A put first
@@ -35,10 +36,11 @@ from kvorum.errors import (
     TOO_MANY_IN_FLIGHT,
     USERS_UNKNOWN,
     WAITING_FOR_CLOCKS,
+    WAITING_FOR_FLUSH,
 )
 from kvorum.wire.put_deadlines import time_to_start
 
-START_POLL_US: Final = 200_000  # The pause of a request that waits for a node to finish its start.
+START_POLL_US: Final = 200_000  # The pause of a request that waits for a node to become ready.
 # The pause before a request is resent. It doubles for a request that is shed repeatedly.
 BACKOFF_FIRST_US: Final = 50_000
 # How long a node has to start an attempt of a put. A put that may move gets the shortest time that
@@ -81,10 +83,13 @@ def setback_of(code: int, text: str, wait_ms: int) -> Setback:
     return Setback.INVALID
 
 
-def is_starting(code: int, text: str) -> bool:
+def is_ready_soon(code: int, text: str) -> bool:
     """Return whether a refusal comes from a node that will serve the request in a moment."""
     return code == OVERLOADED and (
-        WAITING_FOR_CLOCKS in text or USERS_UNKNOWN in text or CONSUMERS_UNKNOWN in text
+        WAITING_FOR_CLOCKS in text
+        or USERS_UNKNOWN in text
+        or CONSUMERS_UNKNOWN in text
+        or WAITING_FOR_FLUSH in text
     )
 
 

@@ -39,7 +39,7 @@ from kvorum.client.core.retry_policy import (
     RetryPolicy,
     Setback,
     attempt_lifetime,
-    is_starting,
+    is_ready_soon,
     lacks_quorum,
     setback_of,
 )
@@ -820,7 +820,7 @@ class ClientSession(PendingRequests):
         failures = request.own_failures()
         failures.refusal = error = error_of(code, text, wait_ms)
         failures.refused_at = self.io.now
-        failures.met_starting_node |= is_starting(code, text)
+        failures.may_succeed_soon |= is_ready_soon(code, text)
         if code == QUORUM_NOT_MET and is_fencing_refusal(text):
             connection.quorum_failed_at = FENCED
         request.mark_unsent()
@@ -917,8 +917,8 @@ class ClientSession(PendingRequests):
             self._send(request, other)
         elif now < request.state_until and self.routes.may_be_reached(request):
             self._park(request, State.FAILING_OVER, request.state_until)
-        elif request.failures.met_starting_node and request.deadline - now > 2 * START_POLL_US:
-            request.failures.met_starting_node = False
+        elif request.failures.may_succeed_soon and request.deadline - now > 2 * START_POLL_US:
+            request.failures.may_succeed_soon = False
             request.failures.tried = list(request.failures.timed_out)
             self._park(request, State.PAUSED, now + START_POLL_US)
         else:

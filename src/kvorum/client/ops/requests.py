@@ -121,7 +121,7 @@ class FailedAttempts:
     """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
-        "doubt_reason", "give_up_at", "late_refusal", "met_starting_node", "numbers", "offered_at",
+        "doubt_reason", "give_up_at", "late_refusal", "may_succeed_soon", "numbers", "offered_at",
         "offers", "out_of_order", "refusal", "refused_at", "shed", "timed_out", "tried",
         "unanswered", "without_quorum",
     )  # fmt: skip
@@ -140,7 +140,7 @@ class FailedAttempts:
         self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
         # The reason in the last refusal that arrived after the request had moved to another node.
         self.late_refusal = ""
-        self.met_starting_node = False  # Whether a node in ``tried`` had only just started.
+        self.may_succeed_soon = False  # Whether a node in ``tried`` will be ready in a moment.
         # The nodes whose last response to a read was that they reach too few other nodes.
         self.without_quorum: set[NodeConnection] = set()
         # Once these are all connected nodes: the time from which another refusal ends the read.
