@@ -576,7 +576,8 @@ def _stored_changes(message: Message) -> str:
 def _space(message: Message) -> str:
     """Return the line for a notice about disk space, or an empty string for any other message."""
     if isinstance(message, SpaceNotice):
-        return f"SpaceNotice: {SpaceLevel(message.level).name.lower()}"
+        limit = "" if message.raft_bytes_max is None else ", with a limit for Raft writes"
+        return f"SpaceNotice: {SpaceLevel(message.level).name.lower()}{limit}"
     return ""
 
 

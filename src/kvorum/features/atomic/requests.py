@@ -835,15 +835,20 @@ class AtomicRequests(TableKind):
 
         The record is stored twice, and its log entry also has ``previous`` bytes of the old one.
         """
-        space = self._core.space
-        fits = space.admit(Write.RAFT, 2 * len(record) + previous)
-        if (fits and not space.full_members) or not is_alive(record) or is_housekeeping(table, put):
+        space, size = self._core.space, 2 * len(record) + previous
+        fits = space.admit(Write.RAFT, size)
+        is_ample = fits and not space.full_members and not space.limited_peers
+        if is_ample or not is_alive(record) or is_housekeeping(table, put):
             return
         owners = self.groups.ring.owners(partition)
         if space.lacks_quorum(owners, len(owners) // 2 + 1):
-            raise NotWritten(OVERLOADED, f"{space.refusal_text(owners)}; nothing was written")
-        if not fits:
-            raise NotWritten(OVERLOADED, f"{space.refusal_text()}; nothing was written")
+            refusal = space.refusal_text(owners)
+        elif not fits:
+            refusal = space.own_refusal_text(Write.RAFT, size)
+        else:
+            refusal = space.reserve_on_majority(owners, size)
+        if refusal:
+            raise NotWritten(OVERLOADED, f"{refusal}; nothing was written")
 
     def _append(
         self,

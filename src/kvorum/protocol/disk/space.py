@@ -7,6 +7,8 @@ reserve is kept for them. The log that is retained for backups gives way to all 
 
 A full node tells its peers, so that they refuse a write which cannot reach its quorum before they
 store it. Such a write would otherwise have an unknown outcome, and would block a Raft log.
+A nearly full node also announces the largest Raft write that it has room for. It must store every
+entry of a log whose majority depends on it, so only the leader can protect its disk.
 """
 
 from collections.abc import Callable
@@ -14,6 +16,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kvorum.base.config import NodeConfig
+from kvorum.errors import WAITING_FOR_FLUSH
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.disk.sharing import DiskSharing
 from kvorum.protocol.environment import Environment
@@ -77,6 +80,13 @@ class DiskSpace:
         self._data_bytes: Callable[[], int | None] = lambda: None
         # The level of each member whose disk is full. This node can be one of these members.
         self.full_members: dict[int, int] = {}
+        # The notices of the peers that have announced a limit for Raft writes.
+        self.limited_peers: dict[int, SpaceNotice] = {}
+        # The bytes that this node has accepted as a leader since each of those notices.
+        self._promised: dict[int, int] = {}
+        # A limit is announced if a leader could reach it with a full write buffer and one value.
+        self._announced_below = config.overlay_bytes_max + 2 * config.value_bytes_max
+        self._has_announced_limit = False
         self._valid_until: dict[int, int] = {}
         # The bytes that may be admitted without a look at the meter, while space is ample.
         self._credit = 0
@@ -97,15 +107,21 @@ class DiskSpace:
         self.meter.on_probe_interval()
         self._measure()
         self.sharing.on_probe_interval()
-        if self._me in self.full_members:
+        if self._me in self.full_members or self._has_limit or self._has_announced_limit:
             self._notify_peers()
         for member in [peer for peer, end in self._valid_until.items() if end <= self._env.now]:
             del self._valid_until[member]
+            self.limited_peers.pop(member, None)
             self._set_level(member, SpaceLevel.AMPLE)
 
     def on_notice(self, member: int, notice: SpaceNotice) -> None:
         self._valid_until[member] = self._env.now + notice.valid_us
         self._set_level(member, notice.level)
+        self._promised.pop(member, 0)
+        if notice.raft_bytes_max is None:
+            self.limited_peers.pop(member, None)
+        else:
+            self.limited_peers[member] = notice
 
     def _measure(self) -> None:
         meter, before = self.meter, self.meter.level
@@ -126,9 +142,22 @@ class DiskSpace:
             self.full_members.pop(member, 0)
 
     def _notify_peers(self) -> None:
-        notice = SpaceNotice(self.meter.level.value, self._notice_us)
+        self._has_announced_limit = self._has_limit
+        limit = self._size_max(Write.RAFT) if self._has_limit else None
+        notice = SpaceNotice(self.meter.level.value, self._notice_us, limit, self._flushing_bytes)
         for link in self._env.permanent_links:
             self._env.send(link.peer, notice)
+
+    @property
+    def _has_limit(self) -> bool:
+        return self._size_max(Write.RAFT) < self._announced_below
+
+    @property
+    def _flushing_bytes(self) -> int:
+        """The size of the write buffer if a flush is running or due. It is 0 if flushes fail."""
+        buffer = self._store.buffer
+        is_flushing = buffer.wants_freeze or buffer.frozen is not None
+        return buffer.bytes if is_flushing and buffer.flush_error is None else 0
 
     # Admission.
 
@@ -140,14 +169,17 @@ class DiskSpace:
         self._credit -= size
         if self._credit > 0:
             return True
-        meter = self.meter
-        if meter.is_outdated:
+        if self.meter.is_outdated:
             self._measure()
+        return size <= self._size_max(kind) and not self.refuses(kind) and self._store.writable
+
+    def _size_max(self, kind: Write) -> int:
+        meter = self.meter
         size_max = meter.record_bytes_max
         if kind is Write.RAFT:
             # A refused entry can block its log, so it may take the space for compactions too.
             size_max += meter.usage.claimed // FLUSH_SPACE_FACTOR
-        return size <= size_max and not self.refuses(kind) and self._store.writable
+        return size_max
 
     def refuses(self, kind: Write) -> bool:
         """Return whether the last measurement rules out a kind of write, whatever its size."""
@@ -195,6 +227,28 @@ class DiskSpace:
         machines, with_room = self._ring.machines, self._accepting(Write.CLIENT, members)
         return len(with_room) < w or machines.count(with_room) < min(w, machines.spanned_by(owners))
 
+    def reserve_on_majority(self, owners: tuple[int, ...], size: int) -> str:
+        """Count a Raft write against the followers' limits, or return the error that refuses it.
+
+        The write is refused if those limits leave it without a majority of the reachable owners.
+        """
+        accepting, majority = self._accepting(Write.RAFT, owners), len(owners) // 2 + 1
+        short: list[int] = []
+        lasting = 0  # The number of followers for which the write is too large even after a flush.
+        for member in accepting:
+            notice = self.limited_peers.get(member)
+            limit = None if notice is None else notice.raft_bytes_max
+            if notice is None or limit is None or size <= limit - self._promised.get(member, 0):
+                continue
+            short.append(member)
+            lasting += int(size > limit + notice.flushing_bytes)
+        if short and len(accepting) - len(short) < majority:
+            return self._too_large_text(short, len(accepting) - lasting >= majority)
+        for member in accepting:
+            if member in self.limited_peers and member not in short:
+                self._promised[member] = self._promised.get(member, 0) + size
+        return ""
+
     def _accepting(self, kind: Write, members: tuple[int, ...]) -> list[int]:
         return [
             member
@@ -206,11 +260,23 @@ class DiskSpace:
     def refusal_text(self, members: tuple[int, ...] = ()) -> str:
         """Return the error for a write that these members, or else this node, have no room for."""
         full = [member for member in members if member in self.full_members] or [self._me]
-        names = ", ".join([node.name for node in self._ring.topology.members if node.id in full])
         if full[0] in self.full_members:
+            names = self._names(full)
             return f"disk full on {names}. No space left for new data until you {REMEDIES}"
-        buffer = self._store.buffer
-        is_flushing = buffer.wants_freeze or buffer.frozen is not None
-        advice = "a flush has finished; try again" if is_flushing else f"you {REMEDIES}"
-        text = f"disk full on {names}. No space left for a record of this size until {advice}"
-        return str(buffer.refusal or text)
+        return self.own_refusal_text(Write.CLIENT, 0)
+
+    def own_refusal_text(self, kind: Write, size: int) -> str:
+        """Return the error for a write that ``admit`` has refused."""
+        if self._me in self.full_members:
+            return self.refusal_text()
+        flushing = self._flushing_bytes
+        may_fit_soon = flushing > 0 and size <= self._size_max(kind) + flushing
+        return str(self._store.refusal or self._too_large_text([self._me], may_fit_soon))
+
+    def _too_large_text(self, members: list[int], may_fit_soon: bool) -> str:
+        advice = WAITING_FOR_FLUSH if may_fit_soon else f"until you {REMEDIES}"
+        names = self._names(members)
+        return f"disk full on {names}. No space left for a record of this size {advice}"
+
+    def _names(self, members: list[int]) -> str:
+        return ", ".join([node.name for node in self._ring.topology.members if node.id in members])

@@ -316,7 +316,8 @@ class VersionWriter:
             return
         table = self._registry.live(table_id_of(key))
         if table is None or not (is_internal(table) and space.admit(Write.RECEIPT, len(copy))):
-            raise NotWritten(OVERLOADED, f"{space.refusal_text()}; nothing was written")
+            refusal = space.own_refusal_text(Write.CLIENT, len(copy))
+            raise NotWritten(OVERLOADED, f"{refusal}; nothing was written")
 
     def _put_with_new_actor(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest

@@ -4,10 +4,13 @@ from kvorum.wire.messages import Message
 
 
 class SpaceNotice(Message, tag=440):
-    """Member to member: the sender's disk is full, or no longer is. There is no response."""
+    """Member to member: the sender is short of disk space, or no longer is. It has no response."""
 
     level: int  # A ``SpaceLevel``.
     valid_us: int
+    # The largest Raft write that the sender has room for, or None if it has room for any.
+    raft_bytes_max: int | None = None
+    flushing_bytes: int = 0  # By how much a running flush may raise that limit.
 
 
 class DiskUsageNotice(Message, tag=751):
