@@ -73,6 +73,8 @@ class _Steps(Task):
         if core.refills.has_damaged_files:
             return "its files are damaged"
         if core.space.refuses(self._kind):
+            if self._kind is Write.COPYING_CONVERSION and core.space.meter.awaits_compaction:
+                return "it is waiting for a compaction, and will then continue by itself"
             return "it is waiting for disk space; if that lasts, delete data or enlarge the disk"
         has_fault = core.conditions.has(Condition.STORAGE_FAULT)
         return "its storage accepts no writes" if has_fault else ""

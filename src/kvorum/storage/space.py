@@ -93,6 +93,8 @@ class SpaceMeter:
         self.has_shrunk_buffer = False
         # The bytes that conversions have written to the engine, past the write buffer.
         self.converted_bytes = 0
+        # The part of those bytes whose old rows no compaction is still expected to remove.
+        self.reclaimed_bytes = 0
         self._converted_when_read = 0
         self._engine = EngineStats(0, 0, 0)
         self._used_before_flush = 0  # The size of the engine soon after the last flush.
@@ -120,6 +122,11 @@ class SpaceMeter:
         return (
             log.number != self._measured_segment or not 0 <= change < self.reserve // STEP_DIVISOR
         )
+
+    @property
+    def awaits_compaction(self) -> bool:
+        """Whether a compaction is running, or will follow because a conversion has moved rows."""
+        return self._buffer.engine.is_compacting or self.converted_bytes > self.reclaimed_bytes
 
     @property
     def stores(self) -> int:

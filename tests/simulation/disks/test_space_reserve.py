@@ -175,6 +175,11 @@ def test_conversion_on_a_nearly_full_disk_waits_only_if_it_needs_compactions(com
             assert len(pauses) < 20
             if len(pauses) == 5 and compacts:
                 assert_mentions(kvorum("status").out, "paused", "disk space", "enlarge")
+                machine.engine.is_compacting = True
+                status = kvorum("status").out
+                assert_mentions(status, "paused", "waiting for a compaction")
+                assert "delete" not in client.status("a").conversion_obstacle
+                machine.engine.is_compacting = False
                 client.table("default")["beside"] = b"the pause"
                 machine.disk.capacity *= 2
 

@@ -185,6 +185,25 @@ def test_conversion_is_measured_without_a_flush_and_each_of_its_pauses_causes_a_
     assert requests == [1, 6]
 
 
+def test_conversion_awaits_a_compaction_until_one_has_ended_without_relief():
+    volume = Volume()
+    meter, engine = volume.meter, volume.buffer.engine
+    volume.level(4900, 5100, compaction=4900)
+    reclaimer = SpaceReclaimer(volume.buffer, lambda: setattr(engine, "is_compacting", True))
+    assert not meter.awaits_compaction
+    meter.converted_bytes += MB
+    for _ in range(20):
+        assert meter.awaits_compaction
+        reclaimer.check(4900 * MB, meter)
+        assert drain(volume.buffer)
+    engine.is_compacting = False
+    reclaimer.check(4900 * MB, meter)
+    assert meter.awaits_compaction, "the gain of the compaction may not have been measured yet"
+    for _ in range(3):
+        reclaimer.check(4900 * MB, meter)
+    assert not meter.awaits_compaction
+
+
 def test_compaction_that_lacked_space_is_requested_again_at_growing_intervals():
     volume, requests = Volume(), []
     volume.level(4900, 5100, compaction=4900)

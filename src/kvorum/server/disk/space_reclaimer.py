@@ -22,6 +22,8 @@ SETTLED_DIVISOR: Final = 10_000
 SETTLE_CHECKS_MAX: Final = 600
 # A postponed compaction is requested again at doubling intervals, up to this many checks.
 RETRY_CHECKS_MAX: Final = 256
+# After this many checks without a compaction, a requested one has begun and its gain is measured.
+IDLE_CHECKS: Final = 3
 
 
 class SpaceReclaimer:
@@ -35,6 +37,7 @@ class SpaceReclaimer:
         self._peak_since_compaction = 0
         self._unsettled_checks = 0
         self._postponed_checks = 0
+        self._idle_checks = 0
         self._compacted_at = SpaceLevel.AMPLE
         self._converted_bytes = 0
         self._segment = -1  # The WAL's segment at the last check. Each flush begins a new one.
@@ -78,6 +81,10 @@ class SpaceReclaimer:
             self._compact_after_segment = segment
             buffer.flush_requested = True
         self._last_bytes = data_bytes
+        is_busy = self._compact_after_segment is not None or buffer.engine.is_compacting
+        self._idle_checks = 0 if is_busy else self._idle_checks + 1
+        if shortage and self._idle_checks >= IDLE_CHECKS:
+            shortage.reclaimed_bytes = self._converted_bytes
 
     def _is_retry_due(self) -> bool:
         """The space may have been taken only briefly, for example by an earlier compaction."""
