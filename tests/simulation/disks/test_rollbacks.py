@@ -166,6 +166,24 @@ def test_later_writes_win_under_a_leader_that_was_only_cut_off(cluster: Cluster)
     assert {seats.get(seat).value for seat in SEATS} == {b"bob"}
 
 
+@pytest.mark.parametrize("behind", "bc")
+def test_later_writes_win_although_a_clock_falls_behind_after_the_wait(
+    cluster: Cluster, behind: str
+) -> None:
+    roll_back_b(cluster, is_image=True, rounds=10)
+    cluster.start("b", at_once=True)
+    cluster.sleep(15)
+    cluster.clock(behind, -3600, at_once=True)
+    cluster.start("c", at_once=True)
+    cluster.sleep(15)
+    cluster.client("c").table("seats").set_many(dict.fromkeys(SEATS, b"bob"))
+    cluster.clock(behind, 0, at_once=True)
+    cluster.start("a")
+    cluster.sleep(20)
+    cluster.kill("c")
+    assert {one.value for one in cluster.client("a").table("seats").get_many(SEATS)} == {b"bob"}
+
+
 @pytest.mark.parametrize("ahead", "ab")
 def test_one_of_two_clocks_cannot_push_timed_terms_ahead(cluster: Cluster, ahead: str) -> None:
     seats = cluster.client().table("seats")

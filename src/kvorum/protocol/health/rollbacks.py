@@ -80,8 +80,10 @@ class Rollbacks:
         if not self._continued_at or core.confirmation.of_disk(partition):
             return 0
         # The clock may have been ahead when the wait ended. The result must not follow the clock
-        # upward, or each request for a vote would find that its term is outdated.
-        self._continued_at = max(min(self._continued_at, core.peer_clocks.earliest_guess), 1)
+        # upward, or each request for a vote would find that its term is outdated. Only a confirmed
+        # time lowers it, because a clock that is behind would let the forgotten writes win.
+        if confirmed := core.peer_clocks.confirmed_wall:
+            self._continued_at = min(self._continued_at, confirmed)
         others = set(core.ring.owners(partition)) - {core.me}
         return self._continued_at if others.issubset(self._state.upgraded) else 0
 
