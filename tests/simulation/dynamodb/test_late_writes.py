@@ -1,7 +1,10 @@
 """Other nodes refuse a delayed write whose client sends no invocation id, and only such a write."""
 
+from itertools import permutations
+
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.features.atomic.requests import AtomicRequests
@@ -34,6 +37,7 @@ class Cluster(Stage):
         for member in self.world.machines:
             self.dynamodb.put(member, "k")
         self.responses = []
+        self.last_body = b""
 
     def begin_write(self, member, write):
         """Send one attempt, and note the status and the duration when it has a response."""
@@ -46,11 +50,16 @@ class Cluster(Stage):
             request.is_write = request.repeatable = False
             answer = await client.run(request)
             self.responses.append((answer.status, self.world.schedule.now - began))
+            self.last_body = answer.body
 
         client.start(send())
 
     def on(self, command, *members):
         self.do(" ".join([command, *(NAMES[member - 1] for member in members)]))
+
+    def set_distance(self, one_way_us):
+        for pair in permutations(self.world.machines, 2):
+            self.world.network.path(*pair).distance = one_way_us
 
     def city(self):
         return self.dynamodb.call(self.follower, "GetItem", Key=KEY)["Item"]["city"]["S"]
@@ -125,3 +134,69 @@ def test_write_succeeds_although_the_clocks_have_drifted_apart(cluster, drift_us
     cluster.play("pass 200ms")
     assert [status for status, _ in cluster.responses] == [200]
     assert cluster.city() == "Rome"
+
+
+def test_update_is_applied_once_if_its_leader_dies_after_the_clocks_have_drifted(cluster):
+    """The node seldom sends to the other owners, so its readings of their clocks are outdated."""
+    offsets = cluster.world.machines[cluster.outsider].process.node.forwarder._clock_offsets
+    for number in range(12):
+        cluster.dynamodb.put(cluster.outsider, str(number))
+    for member in offsets.keys() - {cluster.leader}:
+        offsets[member] += 20_000
+    add = {"UpdateExpression": "ADD n :n", "ExpressionAttributeValues": {":n": {"N": "1"}}}
+    cluster.begin_write(
+        cluster.outsider, ("UpdateItem", {"TableName": "items", "Key": KEY} | add, "")
+    )
+    cluster.play("pass 8ms")
+    cluster.on("kill", cluster.leader)
+    cluster.play("pass 1s")
+    assert [status for status, _ in cluster.responses] == [200]
+    assert cluster.dynamodb.call(cluster.follower, "GetItem", Key=KEY)["Item"]["n"] == {"N": "1"}
+
+
+def new_items(count):
+    return [ITEM | {"id": {"S": str(number)}} for number in range(count)]
+
+
+def inserts(count):
+    statement = "INSERT INTO items VALUE {'id': '%d', 'city': 'Rome'}"
+    statements = [{"Statement": statement % number} for number in range(count)]
+    return "BatchExecuteStatement", {"Statements": statements}, "id"
+
+
+@pytest.mark.parametrize("operation", ["BatchWriteItem", "BatchExecuteStatement"])
+def test_batch_that_succeeds_despite_a_paused_leader_is_not_delayed(cluster, operation):
+    cluster.dynamodb.add_index(cluster.leader)
+    cluster.on("pause", cluster.leader)
+    puts = [{"PutRequest": {"Item": item}} for item in [ITEM, *new_items(24)]]
+    write = operation, {"RequestItems": {"items": puts}}, "id"
+    cluster.begin_write(cluster.follower, write if operation == "BatchWriteItem" else inserts(25))
+    cluster.play("pass 3s")
+    assert [status for status, _ in cluster.responses] == [200]
+
+
+def test_retried_transaction_commits_although_its_locks_outlast_one_deadline(cluster):
+    """After an aborted attempt, a transaction takes its locks one at a time."""
+    cluster.set_distance(100_000)
+    check = {"TableName": "items", "Key": KEY, "ConditionExpression": "attribute_exists(n)"}
+    puts = [{"Put": {"TableName": "items", "Item": item}} for item in new_items(30)]
+    request = {"ClientRequestToken": "once", "TransactItems": [*puts, {"ConditionCheck": check}]}
+    cluster.begin_write(cluster.outsider, ("TransactWriteItems", request, "first"))
+    cluster.play("pass 5s")
+    cluster.dynamodb.put(cluster.leader, "k", n={"N": "1"})
+    cluster.begin_write(cluster.outsider, ("TransactWriteItems", request, "second"))
+    cluster.play("pass 9s")
+    assert [status for status, _ in cluster.responses] == [400, 200]
+    assert cluster.responses[1][1] > 5 * SECOND
+
+
+def test_last_statements_of_a_slow_batch_get_a_whole_request_timeout(cluster):
+    cluster.dynamodb.add_index(cluster.leader)
+    cluster.set_distance(40_000)
+    for number in range(10):  # Let the nodes adapt their timeouts to the distance.
+        cluster.dynamodb.put(cluster.outsider, f"other {number}", city={"S": "Rome"})
+    node = cluster.world.machines[cluster.outsider].process.node
+    node.config = replace(node.config, request_timeout_ms=500)
+    cluster.begin_write(cluster.outsider, inserts(25))
+    cluster.play("pass 15s")
+    assert msgspec.json.decode(cluster.last_body) == {"Responses": [{"TableName": "items"}] * 25}

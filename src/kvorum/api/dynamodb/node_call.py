@@ -17,7 +17,7 @@ from kvorum.api.dynamodb.runtime import ApiClient, ApiRuntime, Steps
 from kvorum.api.dynamodb.schema.attribute_values import QUOTES_MAX
 from kvorum.base.durations import PEER_WAIT, WAITING_RETRY
 from kvorum.base.overrides import override
-from kvorum.errors import EXPIRED, OVERLOADED, UNKNOWN_TABLE
+from kvorum.errors import OVERLOADED, UNKNOWN_TABLE
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.rate_limits import WORK
 from kvorum.model.users import AccessLevel
@@ -59,9 +59,6 @@ LARGE_REQUESTS_PER_YIELD: Final = 3
 SMALL_WORK_BYTES: Final = LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
-# How often a call repeats writes that were refused because of an outdated reading of another node's
-# clock. Each refusal corrects the reading on one hop of the way to the leader.
-CLOCK_CORRECTIONS_MAX: Final = 4
 TABLE_NOT_KNOWN_YET: Final = "A node has not received the definition of the table yet. Try again"
 
 
@@ -76,12 +73,10 @@ class NodeCall(ClientChannel):
         "_admitted",
         "_arrived_wall",
         "_call_id",
-        "_clock_corrections",
         "_counted_at",
         "_denied",
         "_has_work_limit",
         "_is_client_retry",
-        "_is_table_unknown",
         "_number",
         "_requests_per_yield",
         "_requests_sent",
@@ -132,12 +127,9 @@ class NodeCall(ClientChannel):
         self._writes = 0
         self._responses: dict[int, Any] = {}
         self._responses_pending = 0
-        # The numbers of the requests that another node has refused because it lacks their table,
-        # or because it has misjudged their deadline.
+        # The numbers of the requests that another node has refused because it lacks their table.
         self._denied: tuple[int, ...] = ()
-        self._is_table_unknown = False  # Whether a missing table is among those reasons.
-        self._table_wait_us = 0  # How long this call has waited for nodes that lack a table.
-        self._clock_corrections = 0
+        self._table_wait_us = 0  # How long this call has waited for such nodes.
         self._requests_per_yield = LARGE_REQUESTS_PER_YIELD
         # Number of requests sent since the call last yielded to the event loop.
         self._requests_sent = 0
@@ -307,10 +299,6 @@ class NodeCall(ClientChannel):
             if payload[0] == REFUSED and self._denies_existing_table(payload):
                 payload = refused_frame(number, OVERLOADED, TABLE_NOT_KNOWN_YET)[LENGTH_BYTES:]
                 self._denied += (number,)
-                self._is_table_unknown = True
-            elif payload[0] == REFUSED and failure_code(payload) == EXPIRED:
-                if self.age < lifetime_of(self.write_lifetime):
-                    self._denied += (number,)
             elif payload[0] == UNKNOWN and self.write_lifetime:
                 self.in_doubt_until_age = lifetime_of(self.write_lifetime) + DEADLINE_MARGIN_US
             self._on_response(number, payload)
@@ -372,24 +360,17 @@ class NodeCall(ClientChannel):
     def _repeat_denied(
         self, requests: Sequence[NodeRequest], first_number: int, responses: list[Any]
     ) -> Steps[None]:
-        """Repeat the requests that another node has refused in error, and replace their responses.
+        """Repeat the requests whose table another node did not know, and replace their responses.
 
         Clients can see a new table before all nodes have it, which takes about one round trip. A
-        write can also look expired because the nodes' clocks have drifted apart, which its refusal
-        has corrected. A refused request has had no effect, so it is safe to repeat.
+        refused request has had no effect, so it is safe to repeat.
         """
         indexes = sorted([number - first_number for number in self._denied])
         self._denied = ()
-        if self._is_table_unknown:
-            self._is_table_unknown = False
-            if self._table_wait_us >= PEER_WAIT.us:
-                return
-            self._table_wait_us += WAITING_RETRY.us
-            yield from self.pause(WAITING_RETRY.us / 1_000_000)
-        elif self._clock_corrections < CLOCK_CORRECTIONS_MAX:
-            self._clock_corrections += 1
-        else:
+        if self._table_wait_us >= PEER_WAIT.us:
             return
+        self._table_wait_us += WAITING_RETRY.us
+        yield from self.pause(WAITING_RETRY.us / 1_000_000)
         repeated = yield from self._send_and_wait([requests[index] for index in indexes])
         for index, response in zip(indexes, repeated, strict=True):
             responses[index] = response

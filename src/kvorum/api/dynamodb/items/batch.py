@@ -223,12 +223,12 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
         answers += done
         if any(isinstance(entry, Failure) and entry.status >= 500 for entry in done):
             answers += [Failure("ServiceUnavailable", "")] * (len(item_writes) - len(answers))
-    yield from outwait_writes_in_doubt(call)
     failures = [
         call.as_in_aws(answer, write.table.name)
         for write, answer in zip(item_writes, answers, strict=True)
         if isinstance(answer, Failure)
     ]
+    yield from outwait_writes_in_doubt(call, failures)
     _check_some_done(failures, len(answers))
     unprocessed: dict[str, list[WriteRequest]] = {}
     for (name, write), answer in zip(requested, answers, strict=True):

@@ -138,7 +138,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         gives_way = False
         try:
             if attempt or call.api.contended.may_deadlock(keys, call.env.now):
-                yield from lock_in_order(call, pending, wait)
+                yield from lock_in_order(call, pending, wait, can_identify_retries)
             else:
                 gives_way = yield from run_writes(call, pending, wait)
         except Failure:

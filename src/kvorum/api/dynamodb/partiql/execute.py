@@ -386,6 +386,7 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
     tables = [entry.table for entry in statements if isinstance(entry, Statement)]
     totals = CapacityTotals(tables, request.return_consumed_capacity, None)
     responses = []
+    failures: list[Failure] = []
     for entry, statement in zip(request.statements, statements, strict=True):
         response: dict[str, Any] = {}
         try:
@@ -396,11 +397,12 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
             if item:
                 response["Item"] = item
         except Failure as failure:
+            failures.append(failure)
             if failure.code not in CODES_WITH_TABLE_NAME:
                 response.clear()
             response["Error"] = call.as_in_aws(failure).summary()
         responses.append(response)
-    yield from outwait_writes_in_doubt(call)
+    yield from outwait_writes_in_doubt(call, failures)
     return encode({"Responses": responses} | totals.response_members())
 
 

@@ -35,13 +35,18 @@ def set_write_deadline(call: ApiCall, can_identify_retries: bool) -> None:
         if not can_identify_retries:
             raise Failure("InternalServerError", MISSED_DEADLINE)
     elif can_identify_retries:
-        lifetime_us += call.age
+        # The lifetime byte rounds down by up to a 17th, which could be all the time that is left.
+        lifetime_us += call.age * 17 // 16
     call.write_lifetime = code_at_most(lifetime_us)
 
 
-def outwait_writes_in_doubt(call: ApiCall) -> Steps[None]:
-    """Delay the report of a failure until no attempt without a response can be applied any more."""
+def outwait_writes_in_doubt(call: ApiCall, failures: list[Failure]) -> Steps[None]:
+    """Delay the report of a failure until no attempt without a response can be applied any more.
+
+    Only a server error leaves an attempt in doubt. After any other outcome, the Raft log has the
+    put id, so that the leader ignores the attempt.
+    """
     wait_us = call.in_doubt_until_age - call.age
-    if call.in_doubt_until_age and wait_us > 0:
+    if call.in_doubt_until_age and wait_us > 0 and any(one.status >= 500 for one in failures):
         call.api.call_limit.forget(call)
         yield from call.pause(wait_us / 1_000_000)

@@ -117,7 +117,7 @@ def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
     answer = pending.answer
     if isinstance(answer, Failure):
         if not call.is_batch:
-            yield from outwait_writes_in_doubt(call)
+            yield from outwait_writes_in_doubt(call, [answer])
         raise answer
     return answer or b"{}"
 
@@ -205,7 +205,9 @@ def run_writes(
     return False
 
 
-def lock_in_order(call: ApiCall, locks: list[PendingWrite], wait: ContentionWait) -> Steps[None]:
+def lock_in_order(
+    call: ApiCall, locks: list[PendingWrite], wait: ContentionWait, can_identify_retries: bool
+) -> Steps[None]:
     """Take a transaction's locks one at a time in key order, so that it need not give way."""
     remaining = sorted(locks, key=_lock_order, reverse=True)
     while remaining and not wait.is_over:
@@ -216,6 +218,9 @@ def lock_in_order(call: ApiCall, locks: list[PendingWrite], wait: ContentionWait
         if isinstance(answer, Failure) and (answer.name == CONFLICT or answer.status >= 500):
             return
         wait.on_progress()
+        if call.write_lifetime and can_identify_retries:
+            # Many locks can take longer than one deadline, and would do so in every retry.
+            set_write_deadline(call, True)
     # Without time to wait, there can be no lasting deadlock either.
     yield from run_writes(call, remaining, wait)
 
