@@ -191,9 +191,9 @@ def test_sleep_of_an_older_daemon_thread_ends_without_an_error() -> None:
     """If a test replaces ``time.sleep``, the threads of other libraries also sleep this way."""
 
     def work() -> None:
-        sleep = clusters.get().sleep
+        cluster = clusters.get()
         while not has_ended.is_set():
-            sleep(1)
+            cluster.sleep(1)
         has_woken.set()
 
     clusters: queue.Queue[Cluster] = queue.Queue()
