@@ -1,14 +1,9 @@
 """Measure the disk space and the written bytes of one node, for each byte of JSON data."""
 
-import json
 import os
 import time
-from collections.abc import Iterator
-from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
-from random import Random
-from string import ascii_lowercase
 from typing import Annotated, Any, Final, NamedTuple
 from unittest.mock import patch
 
@@ -20,6 +15,7 @@ import kvorum
 from benchmarks.harness.options import IsCompiled, Results
 from benchmarks.harness.progress import reporting
 from benchmarks.harness.results import RESULTS, append, show
+from benchmarks.large.data_kinds import json_values
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.large.plan import check_count
 from kvorum.cli.node.child_processes import LocalCluster
@@ -39,23 +35,6 @@ class Plan(NamedTuple):
     quiet_seconds: float = 1.0  # A node is idle if it has written almost nothing for this long.
 
 
-def _orders(count: int) -> Iterator[tuple[str, bytes]]:
-    """Yield different JSON documents, with random ids, numbers and words."""
-    random = Random(0)
-    words = ["".join(random.choices(ascii_lowercase, k=random.randint(3, 9))) for _ in range(5000)]
-    for number in range(count):
-        order = {
-            "id": random.randbytes(16).hex(),
-            "customer": f"{random.choice(words)}{random.randrange(1000)}@example.com",
-            "placed_at": datetime.fromtimestamp(random.randrange(1 << 26), UTC).isoformat(),
-            "state": random.choice(("new", "paid", "delivered")),
-            "cents": random.randrange(100_000),
-            "comment": " ".join(random.choices(words, k=20)),
-        }
-        text = json.dumps(order, separators=(",", ":"))
-        yield f"order/{number:07}", text[: VALUE_BYTES - 2].encode() + b'"}'
-
-
 def _written_when_idle(plan: Plan, pid: int) -> int:
     """Wait for flushes and compactions, and return the bytes that a process has written."""
     process = psutil.Process(pid)
@@ -70,7 +49,7 @@ def _written_when_idle(plan: Plan, pid: int) -> int:
 def _measure(plan: Plan, engine: str) -> dict[str, Any]:
     with running(LocalCluster, 1, engine, n=1, partitions=1024) as cluster:
         (node,) = cluster.processes.values()
-        orders, size = _orders(plan.records), 0
+        orders, size = islice(json_values(VALUE_BYTES), plan.records), 0
         before = _written_when_idle(plan, node.pid)
         with kvorum.connect(node.address, timeout_seconds=60.0) as client:
             while batch := list(islice(orders, 1000)):
