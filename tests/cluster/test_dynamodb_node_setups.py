@@ -53,6 +53,33 @@ it("is alone", async () => {
   expect((await db.scan({ TableName: "orders" })).Count).toBe(2);
 });
 """
+CORRECT_COPIES = """const { db } = require("./orders");
+const put = (customer) => (id) => ({ PutRequest: { Item: { customer, id } } });
+const batch = (customer) => ({ RequestItems: { orders: ["1", "2", "3"].map(put(customer)) } });
+const respond = (statusCode, body) => ({ statusCode, body: JSON.stringify(body) });
+async function finish(result) {
+  while (Object.keys(result.UnprocessedItems).length) {
+    result = await db.batchWrite(structuredClone({ RequestItems: result.UnprocessedItems }));
+  }
+}
+exports.retryInHelper = async () => {
+  const { $metadata, ...result } = await db.batchWrite(batch("ann"));
+  await finish(result);
+};
+exports.handler = async () => {
+  const result = await db.batchWrite(batch("bob"));
+  return respond(200, result);
+};
+"""
+START_DYNALITE = f"""
+const {{ CreateTableCommand }} = require("@aws-sdk/client-dynamodb");
+const {{ db }} = require("./orders");
+const server = require("dynalite")();
+const start = async () => {{
+  await new Promise((done) => server.listen(0, "127.0.0.1", done));
+  await db.send(new CreateTableCommand({TABLE}));
+}};
+"""
 JEST = {"cacheDirectory": "<rootDir>/cache", "transform": {}, "testTimeout": 400_000}
 MOCHA = "mocha --timeout=0 orders.test.js"
 
@@ -100,6 +127,50 @@ def test_jest_dynalite_on_a_shared_node_names_the_option(root):
     done = dynamodb("run", "--shared-node", "--", "npm", "test", cwd=root)
     assert done.returncode == 1
     assert_mentions(done.stderr, "dynalite forgets", "--shared-node")
+
+
+def test_tables_of_a_script_that_serves_dynalite_reach_the_workers(root):
+    serve = START_DYNALITE + "start().then(() => console.log('ready'), () => process.exit(1));"
+    script = (
+        "node serve.js | { read ready && jest --runInBand; status=$?; touch stop; exit $status; }"
+    )
+    stop = "setInterval(() => require('fs').existsSync('stop') && process.exit(), 50);"
+    write(root, package(script, jest=JEST) | {"serve.js": serve + stop})
+    done = dynamodb("run", "--", "npm", "test", cwd=root)
+    assert done.returncode == 0, done.stderr
+
+
+def test_blocking_child_of_a_test_has_the_node_of_its_dynalite(root):
+    test = """
+    beforeAll(start);
+    afterAll(() => new Promise((done) => server.close(done)));
+    it("saves in a child", () => {
+      const words = ["-e", "require('./orders').save('ann')"];
+      require("child_process").execFileSync("node", words, { env: { ...process.env } });
+    });
+    """
+    write(root, package("jest", jest=JEST) | {"orders.test.js": START_DYNALITE + test})
+    done = dynamodb("run", "--", "npm", "test", cwd=root)
+    assert done.returncode == 0, done.stderr
+
+
+def test_variables_whose_names_a_shell_refuses_pass_the_launcher(root, monkeypatch):
+    monkeypatch.setenv("app.stage", "test")
+    parent = """
+    process.env["INPUT_TABLE-NAME"] = "orders";
+    const words = ["-p", "process.env['app.stage'] + ' ' + process.env['INPUT_TABLE-NAME']"];
+    process.stdout.write(child_process.execFileSync("node", words));
+    child_process.spawn("node", words, { stdio: "inherit" });
+    """
+    assert dynamodb("run", "--", "node", "-e", parent, cwd=root).stdout == "test orders\n" * 2
+
+
+def test_batch_whose_copy_is_retried_or_delivered_is_no_bug(root):
+    test = "for (const [name, run] of Object.entries(require('./copies'))) it(name, run);"
+    write(root, package(MOCHA) | {"copies.js": CORRECT_COPIES, "orders.test.js": test})
+    report = check(*LOAD, "--fail-on-unproved", "--", "npm", "test", cwd=root)
+    assert (report["command_exit_code"], report["findings"]) == (0, [])
+    assert places(report["unproved"]) == ["copies.js:15"]
 
 
 def test_invalid_table_of_shelf_preset_is_accepted_only_by_the_check(root):

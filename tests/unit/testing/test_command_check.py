@@ -133,6 +133,7 @@ def test_only_the_code_of_the_enclosing_function_counts(tmp_path, source, is_men
         ("const calls = parts.map((part) => scan(part));\n  return Promise.all(calls);", True),
         ("calls.push(scan());\n  const all = await Promise.all(calls);\n  return all;", True),
         ("calls.push(scan());\n  return (await Promise.all(calls)).length;", False),
+        ("return (await Promise.all(parts.map((part) => scan(part)))).length;", False),
         ("calls.push(scan());\n  await Promise.all(calls);", False),
         ("return scan().then(() => true);", False),
         ("const page = await scan();\n  log(JSON.stringify(page));\n  return page.Items;", False),
@@ -141,6 +142,22 @@ def test_only_the_code_of_the_enclosing_function_counts(tmp_path, source, is_men
 )
 def test_function_that_returns_its_response_is_recognized(tmp_path, body, is_returned):
     assert function_in(tmp_path, f"function a() {{\n  {body}\n}}").returns_response == is_returned
+
+
+@pytest.mark.parametrize(
+    ("body", "is_delivered"),
+    [
+        ("const all = await scan();\n  return respond(200, all);", True),
+        ("const { $metadata, ...rest } = await scan();\n  return rest;", True),
+        ("const all = await scan();\n  const body = encode(all);\n  cb(null, { body });", True),
+        ("res.status(200).json(await scan());", True),
+        ("const all = await scan();\n  log(all);\n  return respond(200, all.Count);", False),
+        ("const all = await scan();\n  const text = encode(all);\n  log(text);", False),
+        ("log(await scan());\n  return respond(200);", False),
+    ],
+)
+def test_function_that_delivers_a_copy_is_recognized(tmp_path, body, is_delivered):
+    assert function_in(tmp_path, f"function a() {{\n  {body}\n}}").may_deliver_copy == is_delivered
 
 
 def test_one_call_that_reads_the_key_clears_its_line():

@@ -47,6 +47,7 @@ class Call:
     needs_one_page: bool = False
     was_partial: bool = False  # Whether the response had a next page or unprocessed items.
     missing_follow_ups: int = 0
+    is_continued: bool = False  # Whether a follow-up has come from the same ``entry``.
     # Whether a loop has looked for the items again after this batch has deleted them. It would have
     # found the unprocessed ones, if the check had not deleted them too.
     is_rechecked: bool = False

@@ -13,6 +13,7 @@ const https = require("https");
 const Module = require("module");
 const path = require("path");
 const { fileURLToPath } = require("url");
+const { inspect } = require("util");
 
 // See the class Settings and the function _environment in process.py.
 const encodedSettings = process.env.KVORUM_TEST_COMMAND;
@@ -39,6 +40,11 @@ const SDK_PACKAGE = /^(@aws-sdk\/|@smithy\/|aws-sdk$|jmespath$)/;
 const PAGINATOR = /\/node_modules\/@(aws-sdk|smithy)\/.*\/pagination\/|\bmakePaged(Client)?Request\b/;
 // Names the node of a dynalite server, for the process that runs it and for its children.
 const DYNALITE_VARIABLE = "KVORUM_TEST_DYNALITE";
+// The main scripts of processes that run tests themselves.
+const TEST_SCRIPT = /\/node_modules\/(\.bin\/)?(jest-worker|_?mocha|ava|tape?|jasmine)\b|[._-](test|spec)\.[cm]?[jt]s$/;
+// The launcher's shell may drop variables with names such as INPUT_TABLE-NAME. This one has them as JSON.
+const SAVED_VARIABLES = "KVORUM_TEST_SAVED";
+const SHELL_NAME = /^[A-Za-z_]\w*$/;
 
 // Test suites replace these with mocks, so keep the originals.
 const { appendFileSync, existsSync, unlinkSync, writeFileSync } = fs;
@@ -53,22 +59,51 @@ function withLauncher(folders) {
   return [settings.launcher_folder, ...others].join(path.delimiter);
 }
 
+// Returns the variables of a child process, as pairs of name and value.
 // Tools such as yarn and cross-env may replace NODE_OPTIONS and start Node.js without the launcher.
-function keepPreloadInChildren() {
+function withPreload(pairs) {
+  const variables = new Map(pairs);
+  // Leave an environment alone that was built from scratch, or is that of another command.
+  if (variables.get("KVORUM_TEST_COMMAND") !== encodedSettings) return pairs;
+  const nodeOptions = variables.get("NODE_OPTIONS") || "";
+  if (!nodeOptions.includes(path.basename(__filename))) {
+    variables.set("NODE_OPTIONS", `${settings.preload_option} ${nodeOptions}`);
+  }
+  if (settings.launcher_folder && variables.get("PATH")) {
+    variables.set("PATH", withLauncher(variables.get("PATH")));
+    const saved = pairs.filter(([name]) => !SHELL_NAME.test(name));
+    if (saved.length) variables.set(SAVED_VARIABLES, JSON.stringify(Object.fromEntries(saved)));
+  }
+  if (process.env[DYNALITE_VARIABLE]) variables.set(DYNALITE_VARIABLE, process.env[DYNALITE_VARIABLE]);
+  return [...variables];
+}
+
+function restoreVariables() {
   if (settings.launcher_folder && process.env.PATH) process.env.PATH = withLauncher(process.env.PATH);
+  const saved = JSON.parse(process.env[SAVED_VARIABLES] || "{}");
+  delete process.env[SAVED_VARIABLES];
+  for (const name of Object.keys(saved)) process.env[name] ??= saved[name];
+}
+
+function keepPreloadInChildren() {
   const { spawn } = childProcess.ChildProcess.prototype;
   childProcess.ChildProcess.prototype.spawn = function (options) {
-    const variables = new Map(options?.envPairs?.map((pair) => pair.split(/(?<=.)=(.*)/s)));
-    // Leave an environment alone that was built from scratch, or is that of another command.
-    if (variables.get("KVORUM_TEST_COMMAND") !== encodedSettings) return spawn.call(this, options);
-    const nodeOptions = variables.get("NODE_OPTIONS") || "";
-    if (!nodeOptions.includes(path.basename(__filename))) {
-      variables.set("NODE_OPTIONS", `${settings.preload_option} ${nodeOptions}`);
-    }
-    if (settings.launcher_folder && variables.get("PATH")) variables.set("PATH", withLauncher(variables.get("PATH")));
-    if (process.env[DYNALITE_VARIABLE]) variables.set(DYNALITE_VARIABLE, process.env[DYNALITE_VARIABLE]);
-    return spawn.call(this, { ...options, envPairs: [...variables].map((pair) => pair.join("=")) });
+    if (!options?.envPairs) return spawn.call(this, options);
+    const pairs = withPreload(options.envPairs.map((pair) => pair.split(/(?<=.)=(.*)/s, 2)));
+    return spawn.call(this, { ...options, envPairs: pairs.map((pair) => pair.join("=")) });
   };
+  // The blocking functions do not create a ChildProcess.
+  for (const name of ["spawnSync", "execSync", "execFileSync"]) {
+    const run = childProcess[name];
+    childProcess[name] = function (command, ...rest) {
+      const given = rest.filter((one) => one !== undefined && one !== null);
+      const options = typeof given.at(-1) === "object" && !Array.isArray(given.at(-1)) ? given.pop() : {};
+      const variables = options.env || process.env;
+      const pairs = [];
+      for (const key in variables) if (variables[key] !== undefined) pairs.push([key, `${variables[key]}`]);
+      return run.call(this, command, ...given, { ...options, env: Object.fromEntries(withPreload(pairs)) });
+    };
+  }
 }
 
 // ---- Workers
@@ -107,13 +142,14 @@ function ifRunning(write) {
 // The id of its worker would not do, because the packages of a monorepo use the same ids at once.
 function replaceDynalite() {
   const listening = new Set();
+  const inheritedWorker = workerId();
   let lock = null; // The file that reserves the borrowed node.
 
   function borrowNode() {
     if (!settings.isolates_workers) ifRunning(() => writeFileSync(path.join(settings.folder, "shared-dynalite"), ""));
-    // The tables of a globalSetup must reach the nodes of all workers.
-    const isGlobalSetup = !workerId() && /\b(jest|vitest)(\.m?js)?$/.test(process.argv[1]);
-    if (!settings.isolates_workers || isGlobalSetup) return;
+    // A globalSetup or a script creates its tables for other processes, so they must reach those nodes.
+    const runsTests = workerId() !== inheritedWorker || process.env.NODE_TEST_CONTEXT || TEST_SCRIPT.test(process.argv[1]);
+    if (!settings.isolates_workers || !runsTests) return;
     for (let number = 1; !lock && existsSync(settings.folder); number++) {
       const file = path.join(settings.folder, `dynalite-${number}`);
       try {
@@ -212,10 +248,17 @@ function record(event) {
 
 const proxies = new WeakSet();
 
-function proxyOf(target, traps) {
-  const proxy = new Proxy(target, traps);
-  proxies.add(proxy);
-  return proxy;
+// Returns a copy of the unprocessed items that reports when a table is read.
+// It is no proxy, because a program may clone it as a part of its next request, or post it to a thread.
+function watchedTables(unprocessed, onRead) {
+  const tables = Object.create(Object.getPrototypeOf(unprocessed));
+  Object.defineProperty(tables, inspect.custom, { value: () => unprocessed }); // A log shows no getters.
+  for (const table of Object.keys(unprocessed)) {
+    const get = () => (onRead(), unprocessed[table]);
+    const set = (value) => (unprocessed[table] = value);
+    Object.defineProperty(tables, table, { get, set, enumerable: true, configurable: true });
+  }
+  return tables;
 }
 
 // Only a proxy can notice a read of an absent member without making that member appear.
@@ -246,10 +289,8 @@ function watched(response, call) {
   // A copy first lists the members, and then reads each of them once.
   let uncopied = new Set();
   const unprocessed = rest.startsWith("Unprocessed") && response[rest];
-  const watchedUnprocessed = unprocessed && proxyOf(unprocessed, {
-    get: (target, table) => ({}.hasOwnProperty.call(target, table) && note("opened"), target[table]),
-  });
-  return proxyOf(response, {
+  const watchedUnprocessed = unprocessed && watchedTables(unprocessed, () => note("opened"));
+  const proxy = new Proxy(response, {
     get(target, member) {
       const value = target[member];
       if (uncopied.delete(member)) return value;
@@ -272,6 +313,8 @@ function watched(response, call) {
       return [...uncopied];
     },
   });
+  proxies.add(proxy);
+  return proxy;
 }
 
 // structuredClone refuses proxies.
@@ -407,6 +450,7 @@ function nameWorkerInFetch() {
 }
 
 if (settings) {
+  restoreVariables();
   keepPreloadInChildren();
   replaceDynalite();
   redirect(http);

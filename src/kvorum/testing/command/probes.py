@@ -86,7 +86,9 @@ class Probes:
             for follow_up in follow_ups:
                 waiting = self._waiting.get((worker, follow_up))
                 if waiting and waiting[-1] is not earlier:
-                    waiting.pop().missing_follow_ups -= 1
+                    partial = waiting.pop()
+                    partial.missing_follow_ups -= 1
+                    partial.is_continued |= partial.entry == call.entry
         exchange = _Exchange(call, self._labeled(request, call, accepted), document, worker, send)
         if call.behavior is None or call.behavior in accepted:
             return send(exchange.request)

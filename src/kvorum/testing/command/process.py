@@ -18,6 +18,9 @@ from kvorum.testing.dynamodb import UNSET_VARIABLES, variables_for
 
 PRELOAD: Final = Path(__file__).with_name("preload.cjs")
 SETTINGS_VARIABLE: Final = "KVORUM_TEST_COMMAND"
+# The launcher's shell may drop variables with names such as INPUT_TABLE-NAME. ``preload.cjs``
+# restores them from this one.
+SAVED_VARIABLES: Final = "KVORUM_TEST_SAVED"
 # ``preload.cjs`` creates this file in the folder if a dynalite server cannot get a node of its own.
 SHARED_DYNALITE: Final = "shared-dynalite"
 
@@ -64,5 +67,7 @@ def _environment(settings: Settings) -> dict[str, str]:
     if has_launcher:
         write_launcher(Path(launcher_folder), preload, own, SETTINGS_VARIABLE)
         variables["PATH"] = os.pathsep.join([launcher_folder, *os.get_exec_path()])
+        if saved := {name: value for name, value in variables.items() if not name.isidentifier()}:
+            variables[SAVED_VARIABLES] = json.dumps(saved)
     variables["NODE_OPTIONS"] = f"{preload} {variables.get('NODE_OPTIONS', '')}".strip()
     return variables | own

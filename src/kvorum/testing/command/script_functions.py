@@ -25,8 +25,11 @@ RETURN: Final = re.compile(
     r"\s*(?:return\b|(?:[^(]*[=:]\s*)?(?:async\s*)?(?:\([^()]*\)[^=()]*|[\w$]+\s*)=>\s*[^\s{])"
 )
 TAKES_RESULT: Final = re.compile(
-    r"\.(then|Items|Count|Responses|\$metadata|\$response|ConsumedCapacity)\b"
+    r"\.(then|Items|Count|Responses|\$metadata|\$response|ConsumedCapacity)\b|\)\.length;?$"
 )
+REST_ELEMENT: Final = re.compile(r"\.\.\.([\w$]+),?\s*\}\s*=")
+# The beginnings of a statement that gives a value to a caller, a callback or an HTTP client.
+DELIVERY: Final = re.compile(r"return\b|(?:callback|cb|done|resolve)\(|(?:res|reply)\.")
 
 
 class Function(NamedTuple):
@@ -62,6 +65,24 @@ class Function(NamedTuple):
             for index, line in enumerate(self.lines)
             if re.match(r"\s*return\b", line)
         )
+
+    @property
+    def may_deliver_copy(self) -> bool:
+        """Whether a value that is made from the whole response leaves the function."""
+        if DELIVERY.match(self.statement):
+            return not TAKES_RESULT.search(self.statement)
+        first = ASSIGNMENT.match(self.statement) or REST_ELEMENT.search(self.statement)
+        if not first:
+            return False
+        names = [re.escape(first[1])]
+        for index in range(1, len(self.lines)):
+            statement = _statement(self.lines, index)
+            if re.search(rf"(?<![\w$])(?:{'|'.join(names)})\s*(?:[,;)}}]|as\b|$)", statement):
+                if DELIVERY.match(statement):
+                    return True
+                if assignment := ASSIGNMENT.match(statement):
+                    names.append(re.escape(assignment[1]))
+        return False
 
 
 @cache

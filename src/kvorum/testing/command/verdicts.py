@@ -144,14 +144,17 @@ def _evidence(call: Call, use: Use, line: Line | None) -> Evidence:
     # The result of a library, like a copy, can reach any caller without being seen.
     if line in program and not use.library and not use.is_copied:
         program = program[: program.index(line) + 1]
-    is_returned = bool(program) and not use.library and _keeper(call, use) is None
+    keeper = _keeper(call, use)
+    is_returned = bool(program) and not use.library and keeper is None
+    is_delivered = use.is_copied and keeper is not None and function_at(keeper).may_deliver_copy
     has_reached_test = is_returned and any(map(is_test, call.lines))
     return Evidence(
         has_unprocessed_items=call.was_partial and not is_page,
         is_handed_over=use.is_handed_over or has_reached_test,
         is_asked=is_asked,
         is_prepared=any(function_at(one).mentions(words) for one in program),
-        is_gone=not is_returned,  # Otherwise, it has gone to a caller that is not on the stack.
+        # Otherwise, it has gone to a caller that is not on the stack, or a copy may have.
+        is_gone=not is_returned and not is_delivered,
     )
 
 
@@ -162,6 +165,8 @@ def _rest_of(call: Call, use: Use, handling: Handling) -> Rest:
         return Rest.LEFT
     if not call.was_partial:
         return Rest.POSSIBLE
+    if use.is_copied and call.is_continued:
+        return Rest.REQUESTED  # Another function has found the rest in the copy.
     # If nothing has seen the rest, only an unrelated call can have requested it.
     is_seen = (use.is_asked or use.library or use.is_copied) and handling is not Handling.DROPPED
     return Rest.LEFT if call.watch_id and not is_seen else Rest.REQUESTED
