@@ -58,7 +58,8 @@ groups:
           runbook: docs/operate/alerts.md#kvorumtwonodesdown
 
       - alert: KvorumNoTargets
-        expr: absent(up{job="kvorum"})
+        # The alerts on the nodes' own metrics also work under another job name.
+        expr: absent(up{job="kvorum"}) unless on () kvorum_node_info
         for: 5m
         labels: {severity: warning}
         annotations:

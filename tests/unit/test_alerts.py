@@ -99,6 +99,19 @@ def test_targets_that_have_never_responded_are_grouped_by_host_except_loopback(
     assert_firing(tmp_path, [*expected, "KvorumTwoNodesDown"], M3[:2], host="127.0.0.1", only="up{")
 
 
+@pytest.mark.parametrize(("job", "is_firing"), [("", True), ("kvorum", False), ("db", False)])
+def test_no_targets_is_raised_only_if_no_job_scrapes_a_node(job, is_firing, tmp_path: Path) -> None:
+    names = ("up", "kvorum_node_info") if job else ()
+    target = f'{{job="{job}",instance="10.0.0.1:7490"}}'
+    inputs = [{"series": name + target, "values": "1x10"} for name in names]
+    query = {
+        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "10m",
+        "exp_samples": [{"labels": '{alertname="KvorumNoTargets"}', "value": 1}] * is_firing,
+    }
+    run_promtool(tmp_path, {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]})
+
+
 def test_network_partition_raises_one_alert_for_each_direction(tmp_path: Path) -> None:
     expected = ["KvorumPeersApart m1 north m3", "KvorumPeersApart m3 west m1"]
     assert_firing(tmp_path, expected, apart=lambda one, other: {one[:2], other[:2]} == {"m1", "m3"})
