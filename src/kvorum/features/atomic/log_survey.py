@@ -132,10 +132,12 @@ class LogSurveys:
         is_dropped = self._core.registry.live(query.table_id) is None
         if is_dropped or self._groups.primary_region.is_moving:
             return []  # Every member would decline again.
+        me = self._core.me
         return [
             member
             for member in self._quorum.responsive(LogSurveyQuery)
             if member not in responses or not responses[member].skippable
+            if member != me or self._groups.may_report_to(me)
         ]
 
     def on_query(self, member: int, query: LogSurveyQuery) -> LogSurveyResponse:

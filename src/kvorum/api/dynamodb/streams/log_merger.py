@@ -243,7 +243,10 @@ class LogMerger:
             if skippable == MUST_READ:
                 log.min_time = max(log.min_time, survey.times.get(log.partition, -1))
             elif log.has_more:
-                log.next_index, log.has_more = min(log.end, log.next_index + skippable), False
+                log.next_index = min(log.end, log.next_index + skippable)
+                # A log with an end is read up to that end. An owner that lags behind lets surveys
+                # skip nothing, which would keep the shard open until that owner has caught up.
+                log.has_more = log.next_index < log.end < LOG_INDEX_MAX
         return [log for log in self.logs if log.has_more or log.entries]
 
     def _read(self, logs: list[PartitionLogCursor], limit: int, until: int) -> Steps[None]:
