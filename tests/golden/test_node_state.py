@@ -39,6 +39,14 @@ def test_node_starts_with_the_stored_state():
     assert LastRestorable(node).period == RestorablePeriod(1, 2, 4_000_000_000)
 
 
+def test_node_starts_with_the_partitions_that_have_lost_records():
+    harness = OneNode(adopts=False)
+    harness.node.store.put(b"\x00lost", b"\x05")
+    harness.sync()
+    harness.restart(clean=False)
+    assert harness.node.partitions.damaged == {0, 2}
+
+
 @pytest.mark.parametrize(
     ("row", "upgraded"),
     [

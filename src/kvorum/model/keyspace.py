@@ -64,6 +64,9 @@ KEY_FILE: Final = b"\x00file"
 # exists.
 KEY_FENCED_BY: Final = b"\x00given"
 KEY_LEASE: Final = b"\x00lease"  # The highest timestamp that the hybrid clock may issue (u64 BE).
+# A bitmap of the partitions that have lost records to damage, and have not caught up since. The key
+# is absent if there are none.
+KEY_LOST: Final = b"\x00lost"
 # These two keys are never stored. They mark notes in the write-ahead log
 # (``storage/wal_records.py``) about reaped data and about skipped Raft entries.
 KEY_NOTE_REAPED: Final = b"\x00note-reaped"

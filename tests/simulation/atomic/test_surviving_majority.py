@@ -5,18 +5,22 @@ the acknowledged writes. The expected contents come from the calls alone.
 """
 
 from contextlib import closing
+from datetime import timedelta
 from itertools import count
 from random import Random
 
 import pytest
 
 from kvorum import KvorumError
+from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.creation.create import make_backup
 from kvorum.backup.creation.survey import Surveyor
 from kvorum.backup.repository import Backup
 from kvorum.backup.restoring.state import BackupState
 from kvorum.errors import CommandFailed
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.simulator.plans.plan import SECOND
+from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
 from tests.outages.cluster import OutageCluster
 from tests.outages.situations import THREE_MACHINES
@@ -194,6 +198,47 @@ def test_survivor_that_has_lost_a_record_does_not_count(scene):
     assert scene.backed_up() is None
 
 
+def corrupt_the_only_surviving_replica(scene):
+    """Delete a key while b is down. On a, compact the entry and corrupt the tombstone."""
+    cluster, machine = scene.cluster, scene.cluster._machine("a")
+    scene.seats.set("seat", b"taken")
+    # The pauses let the nodes save their applied indexes. Entries that seem unapplied after the
+    # crash would cause an election, after which b would not count anyway.
+    cluster.sleep(150)
+    cluster.kill("b")
+    scene.seats.delete("seat")
+    cluster.sleep(20)
+    node = machine.process.node
+    row = node.requests.locator.engine_key(node.registry.by_name("seats").id, b"seat", b"")
+    log = node.feature(AtomicTables).groups.find(node.ring.partition_of_engine_key(row))
+    log.compact_past(log.applied_index)
+    drain(machine.process.store.buffer)
+    machine.rot(row)
+    return row
+
+
+@pytest.mark.long
+@pytest.mark.pure
+@pytest.mark.parametrize("stop", ["kill", "stop_clean"])
+def test_survivor_remembers_a_replaced_corrupt_record_until_it_has_caught_up(scene, stop):
+    cluster, machine = scene.cluster, scene.cluster._machine("a")
+    row = corrupt_the_only_surviving_replica(scene)
+    cluster.kill("ac", at_once=True)
+    cluster.start("ab", at_once=True)
+    cluster.sleep(10)
+    assert b"taken" in machine.process.node.records.get(row)  # The old version, from b.
+    getattr(machine, stop)()
+    cluster.start("a", at_once=True)
+    cluster.sleep(10)
+    assert scene.listed() == [None, None]
+    assert scene.backed_up() is None
+    cluster.start("c")
+    cluster.sleep(10)
+    scene.lose_power(is_one_behind=False)
+    cluster.sleep(10)
+    scene.assert_everything_is_read()
+
+
 @pytest.mark.long
 def test_backup_has_the_atomic_tables_although_every_round_sees_writes(scene, monkeypatch):
     scene.lose_power(is_one_behind=False)
@@ -245,3 +290,17 @@ def test_continuous_backup_has_a_gap_only_for_the_other_tables(scene):
         cluster.start("c")
         assert service.values_at(service.mark()) == {"alice": [b"book"]}
         assert not service.failures
+
+
+@pytest.mark.long
+def test_incomplete_bases_do_not_displace_the_last_complete_one(scene):
+    cluster, keep = scene.cluster, timedelta(seconds=10)
+    options = {"keep": keep, "intervals": Intervals(base_us=10 * SECOND)}
+    scene.client.table("default").put("alice", b"book")
+    with closing(SteppedService(cluster, scene.folder, **options)) as service:
+        before = service.mark()
+        cluster.kill("abc", at_once=True)
+        cluster.start("ab", at_once=True)
+        service.run(50)
+        assert len(list(scene.folder.glob("2*.json"))) > 3
+        assert service.values_at(before) == {"alice": [b"book"]}

@@ -22,6 +22,7 @@ def has_synced_writes(core: Core, number: int) -> bool:
     return (
         partition.complete
         and not partition.lost_at
+        and number not in core.partitions.damaged
         and not core.refills.has_damaged_files
         and core.ring.is_settled(number)
         and core.conditions.find(REPORT, number, Condition.CATCHING_UP) is None

@@ -147,6 +147,15 @@ class CatchUp:
         partition.lost_at = self.losses
         self._partitions.await_all(partition)
 
+    def on_record_damaged(self, number: int) -> None:
+        """Like ``on_record_lost``, for a loss of which the store will show no other trace.
+
+        Without a stored mark, a restart would make the replica look as if it had merely crashed
+        (``health/synced_writes.py``).
+        """
+        self.on_record_lost(number)
+        self._partitions.mark_damaged(self._partitions.get(number))
+
     def require_sync_with(self, number: int, members: tuple[int, ...]) -> None:
         """Require a new anti-entropy run with each of these members. Earlier runs do not count."""
         self.losses += 1

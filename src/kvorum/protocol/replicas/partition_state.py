@@ -31,7 +31,13 @@ from typing import Final
 
 from kvorum.model.cluster.topology import Topology, skipped_nodes
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
+from kvorum.model.keyspace import (
+    KEY_COMPLETE,
+    KEY_EPOCH,
+    KEY_LOST,
+    KEY_UNADOPTED,
+    SPACE_GENERATIONS,
+)
 from kvorum.protocol.replicas.actions import HAND_OVER, READ, READ_QUORUM
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.listing import Standing
@@ -191,6 +197,10 @@ class Partitions:
         # updated in place, because rebuilding it for each write would be slow: it is written
         # thousands of times if all replicas on a disk turn out to be stale.
         self._complete = bytearray(ring.partitions + 7 >> 3)
+        # The partitions that have lost records to damage and have not caught up since, even if the
+        # node has restarted in between.
+        lost = self._store.get(KEY_LOST) or b""
+        self.damaged = {number for number in range(ring.partitions) if is_set(lost, number)}
         self._load()
 
     def _load(self) -> None:
@@ -506,6 +516,9 @@ class Partitions:
             self.awaiting[number] = partition
         else:
             self.awaiting.pop(number, None)
+            if number in self.damaged and self._store.writable:
+                self.damaged.remove(number)
+                self._store_damaged()
             if partition.role >= ReplicaRole.PENDING:
                 self._set_complete(partition, True)
         self.on_change(number)
@@ -580,6 +593,18 @@ class Partitions:
         if member in partition.awaited:
             remaining = tuple(awaited for awaited in partition.awaited if awaited != member)
             self.await_members(partition, remaining)
+
+    def mark_damaged(self, partition: Partition) -> None:
+        """Store that a replica has lost records to damage. Catching up removes the mark."""
+        if partition.awaited and partition.number not in self.damaged:
+            self.damaged.add(partition.number)
+            self._store_damaged()
+
+    def _store_damaged(self) -> None:
+        if self.damaged:
+            self._store.put(KEY_LOST, self.bitmap(self.damaged))
+        else:
+            self._store.delete(KEY_LOST)
 
     def clear_complete(self, partitions: Iterable[Partition]) -> None:
         """Mark these partitions as incomplete, because records may have been lost."""

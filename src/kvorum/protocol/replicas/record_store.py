@@ -144,6 +144,11 @@ class RecordStore:
 
         ``held`` must be the result of ``get``.
         """
+        replaces_damage = is_damaged(held)
+        if replaces_damage and self._shared.kind_of(key) is not None:
+            # ``copy`` may be an old version. The mark must precede it in the write-ahead log,
+            # because a crash can keep only the first of the two.
+            self._catch_up.on_record_damaged(self._shared.ring.partition_of_engine_key(key))
         head = record_head(copy)
         if self._may_need_work(head, copy):
             self.add_due_rows(key, held, copy)
@@ -168,7 +173,7 @@ class RecordStore:
             self.notify(key)
             if self._all_tables_observer is not None:
                 self._all_tables_observer(key)
-        if is_damaged(held):
+        if replaces_damage:
             # The replaced record was damaged, so this replica has lost data. The replica does not
             # count toward read quorums until anti-entropy has restored the data.
             self._catch_up.on_record_lost(self._shared.ring.partition_of_engine_key(key))

@@ -359,7 +359,7 @@ class Scrub(Task):
         self._shared.store.buffer.report_wrong_result(WRONG_RECORDS)
         shift = self._shared.ring.shift
         for partition in range(first >> shift, (end - 1 >> shift) + 1):
-            self._catch_up.on_record_lost(partition)
+            self._catch_up.on_record_damaged(partition)
         # A change that the leaves have missed is probably missing from the counts too.
         self._records.table_stats.is_estimate = True
 
