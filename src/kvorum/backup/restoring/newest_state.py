@@ -151,7 +151,8 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
         later_bases = {span.verdict.base.name for span in later if span.verdict.base}
         later_bases.discard(chosen.base.name)
     is_saved = bool(later_bases) if is_brief else _has_unlogged_writes(timeline, later_bases)
-    if not is_saved and not (heard and _has_changes(timeline, chosen, heard, tables)):
+    is_logged = bool(heard) and _has_changes(timeline, chosen, heard, tables)
+    if not (is_saved or is_logged):
         return f"{gap}. No write to the restored tables was saved in that time"
     if is_brief:
         return f"{gap}. The writes of its first seconds are left out; --incomplete includes them"
@@ -160,7 +161,9 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
     if latest is not None and latest != chosen:
         description = "With these writes; others may be missing, and transactions may be split"
         choices.append(Choice(description, latest))
-    raise ChoiceRequired(f"{gap}. Some writes from that time were saved", choices)
+    # A base also copies the writes from before the gap, and those to other tables.
+    saved = "were saved" if is_logged else "may be in a base backup that was made during the gap"
+    raise ChoiceRequired(f"{gap}. Some writes from that time {saved}", choices)
 
 
 def _has_unlogged_writes(timeline: Timeline, bases: set[str]) -> bool:

@@ -10,6 +10,7 @@ import pytest
 from kvorum.backup.creation.create import make_backup
 from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import BackupRepository
+from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.testing import Cluster
 from kvorum.wire.messages.membership_changes import MemberChange, MemberChanged
@@ -97,6 +98,17 @@ def test_writes_that_only_a_base_after_a_power_loss_has_need_a_choice(backup, re
     backup.client.table("orders").set("late", b"")
     backup.run(30)
     assert restore() == [{"early"}, {"early", "late"}]
+
+
+def test_choice_does_not_claim_writes_if_a_base_may_have_only_earlier_ones(backup, restore):
+    backup.client.table("orders").set("logged", b"")
+    backup.mark()
+    backup.cluster.kill("abc", at_once=True)
+    backup.cluster.start("ab", at_once=True)
+    backup.run(30)
+    with pytest.raises(ChoiceRequired, match="may be in a base"):
+        newest_state(backup.location, [], False)
+    assert restore() == [{"early", "logged"}] * 2
 
 
 def test_list_merges_brief_gaps_and_keeps_a_long_one_of_other_tables_apart(backup):
