@@ -262,10 +262,29 @@ class WriteAheadLog:
         self._in_flight = True
         files = [*self._closing, self._file]
         folder, self._folder_changed = self._folder_changed, False
-        first_needed = self.retention.first_needed if self._obsolete else NO_SEGMENT
+        first_needed = self._first_to_retain() if self._obsolete else NO_SEGMENT
         return WalSyncTicket(
             self._system, files, self.written_position, folder, list(self._obsolete), first_needed
         )
+
+    def _first_to_retain(self) -> int:
+        """Return the oldest segment that the next sync keeps for backups instead of removing it.
+
+        A segment for which the disk has no room must be removed by this sync. Otherwise it would
+        still exist during the next flush, although the write buffer's limit counts on its space.
+        """
+        first = self.retention.first_needed
+        if first == NO_SEGMENT:
+            return first
+        missing = self.retention.missing_free_bytes() - self.retention.size
+        # The segments that were already given up come first, because their space is freed anyway.
+        for name in sorted(self._obsolete, key=segment_number):
+            if missing <= 0:
+                break
+            first = max(first, segment_number(name) + 1)
+            with suppress(OSError):  # A failed write may have removed the segment.
+                missing -= self._system.size(name)
+        return first
 
     def finish_sync(self, ticket: WalSyncTicket, error: OSError | None) -> None:
         """Record the result of a sync. ``error`` is None if the sync succeeded."""

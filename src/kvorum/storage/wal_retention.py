@@ -90,15 +90,19 @@ class WalRetention:
         with suppress(OSError):  # The segment was removed.
             self._sizes[number] = self._files.size(retained_name(number))
 
+    def missing_free_bytes(self) -> int:
+        """Return how much space must be freed before segments may be kept. It can be negative."""
+        free_min = max(FREE_BYTES_MIN, self.reserved_bytes)
+        try:
+            return free_min - self._files.free_space()
+        except OSError:
+            return self.size  # The disk might be full.
+
     def take_surplus(self) -> list[str]:
         """Give up the segments that are not needed or do not fit. The caller removes the files."""
         if not self._sizes:
             return []
-        free_min = max(FREE_BYTES_MIN, self.reserved_bytes)
-        try:
-            excess = max(self.size - self.bytes_max, free_min - self._files.free_space())
-        except OSError:
-            excess = self.size  # The disk might be full.
+        excess = max(self.size - self.bytes_max, self.missing_free_bytes())
         RETAINED_WAL_BYTES.note(self.size > self.bytes_max)
         first_needed, names = self.first_needed, []
         for number in list(self._sizes):

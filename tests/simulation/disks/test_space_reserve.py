@@ -47,6 +47,10 @@ def test_plan_fails_only_with_its_deliberate_mistake(seed, reached, omitted, che
     }
 
 
+def test_joining_node_does_not_fill_its_disk_with_segments_that_it_cannot_retain():
+    assert not run_plan(draw_space(111)).failures
+
+
 @pytest.fixture(autouse=True)
 def small_disks(monkeypatch):
     config = NodeConfig(

@@ -16,7 +16,7 @@ from kvorum.storage.wal_replay import (
     replay,
     segment_name,
 )
-from kvorum.storage.wal_retention import Reader, retained_name
+from kvorum.storage.wal_retention import FREE_BYTES_MIN, Reader, retained_name
 from tests.support.mentions import assert_mentions
 
 DATA_ID = b"datadata"
@@ -301,3 +301,19 @@ def test_retained_segment_is_discarded_on_a_full_disk_although_flushes_keep_fini
     log.finish_sync(ticket, None)
     sync(log)
     assert retained_name(first) not in files.names()
+
+
+@pytest.mark.parametrize(("missing", "removed"), [(0, 0), (1, 1), (SEGMENT_HEADER_BYTES + 100, 2)])
+def test_flushed_segment_without_room_to_retain_it_is_removed_by_one_sync(missing, removed) -> None:
+    files = Disk()
+    log, _ = open_log(files)
+    first = log.number
+    log.retention.readers.by_id["backup"] = Reader(first, 1)
+    for _ in range(2):
+        assert log.rotate()
+        sync(log)
+    log.retire_before(first + 2)
+    files.free_bytes = FREE_BYTES_MIN - missing
+    log.begin_sync().run()
+    retained = [name for name in files.names() if name.startswith("retained")]
+    assert retained == [retained_name(first), retained_name(first + 1)][removed:]
