@@ -5,7 +5,9 @@ from functools import partial
 
 import pytest
 
+import kvorum
 from kvorum.base.config import NodeConfig
+from kvorum.client.core import session
 from kvorum.errors import KvorumError, Overloaded
 from kvorum.protocol.disk.space import DiskSpace
 from kvorum.simulator.plans.generate_space import DISK_BYTES, RESERVE_BYTES
@@ -68,6 +70,19 @@ def test_values_that_fit_only_one_at_a_time_do_not_fill_a_follower(has_mistake, 
             table.put_many([(key, bytes(DISK_BYTES // 8)) for key in keys[:10]])
         nodes.sleep(3)
         assert nodes._machine("b").disk.has_run_out == has_mistake
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_client_of_an_earlier_release_outlasts_a_followers_limit(node, monkeypatch):
+    monkeypatch.setattr(session, "is_ready_soon", lambda *_: False)
+    with Cluster(2) as nodes, nodes.client() as client:
+        key = keys_led_by_a(nodes, client, "a")[1][0]
+        with kvorum.connect(nodes.address(node), only_given=True) as earlier:
+            for number in range(20):  # Together they exceed the limit of one notice.
+                earlier.table("files")[key] = bytes([number]) * 20_000
+        assert nodes._machine("a").process.node.env.counters.puts_refused
+        assert client.table("files")[key][0] == 19
+        assert not nodes._machine("b").disk.has_run_out
 
 
 def test_limit_of_a_follower_ends_when_it_restarts_with_a_larger_disk():

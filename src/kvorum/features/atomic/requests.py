@@ -32,6 +32,7 @@ from kvorum.errors import (
     QUORUM_NOT_MET,
     TOO_MANY_IN_FLIGHT,
     WAITING_FOR_CLOCKS,
+    WAITING_FOR_FLUSH,
     Conflict,
 )
 from kvorum.features.atomic import prefetch
@@ -159,6 +160,10 @@ MAJORITY_TIMED_OUT: Final = "a majority of the key's owners did not respond in t
 LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the request in time"
 # The pause before a request that the leader did not accept is routed again.
 REROUTE_PAUSE_US: Final = 20_000
+# The time to wait in the refusal of a put that may fit the disks in a moment. Clients take such a
+# put for shed and resend it, also those that do not know the text ``WAITING_FOR_FLUSH``. No other
+# node could serve it, because only the leader writes.
+FLUSH_WAIT_MS: Final = 200
 # A leader deletes no further expired values while this many of its writes await their commit.
 UNAPPLIED_EXPIRIES_MAX: Final = 1024
 # Beyond the lifetime of its put id, an entry waits for this many periodic checks of its log: two
@@ -520,7 +525,8 @@ class AtomicRequests(TableKind):
                 else:
                     leader.wait_for_commit(request, False, check)
             else:
-                self._fail(request, refusal.code, refusal.text)
+                wait_ms = FLUSH_WAIT_MS if WAITING_FOR_FLUSH in refusal.text else 0
+                self._fail(request, refusal.code, refusal.text, wait_ms)
 
     def _scan(
         self, request: AtomicRequest, leader: RaftLeader
@@ -1041,9 +1047,9 @@ class AtomicRequests(TableKind):
             text += "; nothing was written"
         self._fail(request, QUORUM_NOT_MET, text)
 
-    def _fail(self, request: AtomicRequest, code: int, text: str) -> None:
+    def _fail(self, request: AtomicRequest, code: int, text: str, wait_ms: int = 0) -> None:
         """Refuse a request, or report an unknown outcome if a put might have been written."""
-        self.finish(request, refused_frame(request.number, code, text))
+        self.finish(request, refused_frame(request.number, code, text, wait_ms))
 
 
 def _replaces_all(put: PutRequest) -> bool:
