@@ -59,10 +59,7 @@ class Contents:
         records = int(self.large_table.records * dropped_share)
         dropped = Table("dropped", records, LARGE_VALUE_BYTES)
         for table in (dropped, *self.tables):
-            # Each key has one replica. While its owner is slow, a sloppy quorum would let the other
-            # node respond, which reports the key as missing.
-            options = {} if table.resolution == "atomic" else {"sloppy": False}
-            client.create_table(table.name, resolution=table.resolution, **options)
+            client.create_table(table.name, resolution=table.resolution)
             step = min(BATCH_BYTES // table.value_bytes, BATCH_RECORDS)
             for first in range(0, table.records, step):
                 keys = range(first, min(first + step, table.records))

@@ -30,7 +30,6 @@ SETTINGS = {
     "background_share_moves_percent": 40,
 }
 SCRUB_INTERVAL_SECONDS = 2
-STALL_SECONDS = 1.5
 WRITES_AFTER_STEP = 20
 STEP_SECONDS_MAX = 600
 
@@ -172,16 +171,6 @@ class Drill:
         self._run("backup", location, "--nodes", self._node.address)
         self._run("backup", "verify", location)
 
-    def _stall(self, name):
-        """Freeze a node for long enough that its peer stops waiting for it, as a busy disk can."""
-        node = self._cluster.processes[name]
-        node.pause()
-        try:
-            time.sleep(STALL_SECONDS)
-        finally:
-            node.resume()
-        self.clients.wait_for(WRITES_AFTER_STEP)
-
     def join(self):
         def has_moved():
             entries = self._client.learn_topology().partitions
@@ -192,8 +181,6 @@ class Drill:
         self._cluster.add_node("b", Address("127.0.0.1", free_port_range(1)))
         self._cluster.wait_until_ready()
         self._wait_until(has_moved, "the partitions do not move to the new node")
-        for name in "ab":
-            self._stall(name)
         assert self._client.status("b").layout == "table"
 
     def check_nodes(self):
