@@ -27,7 +27,7 @@ MISTAKES = {
     "no wait": (
         Rollbacks,
         "is_waiting",
-        property(lambda self: bool(self._core.store.is_copy and self._witnesses)),
+        property(lambda self: bool(self.awaited_by_copy)),
         "not atomic",
     ),
     "indexes ignore the term": (

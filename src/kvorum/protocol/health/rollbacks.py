@@ -57,9 +57,8 @@ class Rollbacks:
             msgspec.msgpack.decode(stored, type=RollbackState) if stored else RollbackState()
         )
         self._state_position = 0  # The log position at which the state was last written.
-        self._witnesses = core.confirmation.witnesses
         if core.store.start_count > 1 and not core.store.volatile:
-            self._witnesses.update(self._other_owners())
+            core.confirmation.await_witnesses(self._other_owners())
         self._owners_epoch = core.ring.epoch
         # The wall time at which the node stopped waiting for the remaining witnesses, or 0.
         self._continued_at = 0
@@ -67,12 +66,12 @@ class Rollbacks:
     @property
     def is_waiting(self) -> bool:
         """Whether the node stays out of the Raft groups in which its disk is unconfirmed."""
-        return bool(self._witnesses) and not self._continued_at
+        return bool(self._core.confirmation.witnesses) and not self._continued_at
 
     @property
     def awaited_by_copy(self) -> set[int]:
         """The owners for which a copied directory waits, without a time limit."""
-        return self._witnesses if self._core.store.is_copy else set()
+        return self._core.confirmation.witnesses if self._core.store.is_copy else set()
 
     def unwitnessed_since(self, partition: int) -> int:
         """Return the wall time that a partition's Raft terms must exceed, or 0 if there is none."""
@@ -117,7 +116,7 @@ class Rollbacks:
         )
         for feature in core.features:
             feature.on_data_lost(None)
-        self._stop_awaiting(set(self._witnesses))
+        self._stop_awaiting(set(core.confirmation.witnesses))
         # The state is written last, so that a crash cannot keep it and lose the steps above.
         state.detected_at = max(core.env.wall // 1_000_000, 1)
         state.lost_starts = [*state.lost_starts, mark.nonce][-EARLIER_NONCES_MAX:]
@@ -125,8 +124,7 @@ class Rollbacks:
         return True
 
     def _stop_awaiting(self, members: set[int]) -> None:
-        if not self._witnesses.isdisjoint(members):
-            self._witnesses -= members
+        if self._core.confirmation.stop_awaiting(members):
             self._core.conditions.changed()
 
     def _continue_without_witnesses(self) -> None:
@@ -149,10 +147,10 @@ class Rollbacks:
             return
         self.older_writes.update()
         self.marks.announce()
-        if self._witnesses and self._owners_epoch != core.ring.epoch:
+        if core.confirmation.witnesses and self._owners_epoch != core.ring.epoch:
             self._owners_epoch = core.ring.epoch
-            self._stop_awaiting(self._witnesses - self._other_owners())
-        if core.store.is_copy and not self._witnesses and core.store.writable:
+            self._stop_awaiting(core.confirmation.witnesses - self._other_owners())
+        if core.store.is_copy and not core.confirmation.witnesses and core.store.writable:
             try:
                 core.store.accept_copy()
             except OSError as error:

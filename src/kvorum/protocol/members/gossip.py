@@ -123,7 +123,7 @@ class Gossip:
         """Merge tables and users, and record the member's topology epoch."""
         self._core.tables.learn(news.tables, news.users)
         self._core.tables.on_version(member, news.tables_version)
-        self._core.confirmation.epochs[member] = news.topology_epoch
+        self._core.confirmation.on_epoch(member, news.topology_epoch)
 
     def _correct(self, sender: int, status: MemberStatus) -> None:
         """If the sender's view of a member is outdated, queue the newer state for the sender.

@@ -17,7 +17,7 @@ Tables and users   A full exchange with most machines      Logins and changes wa
 =================  ======================================  =======================================
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from typing import Final
 
 from kvorum.base.durations import QUERY_TIMEOUT
@@ -50,7 +50,10 @@ def is_majority(voters: tuple[int, ...], members: Container[int]) -> bool:
 
 
 class Confirmation:
-    """Collects the members' confirmations. Nothing is stored, so each start begins in doubt."""
+    """Collects the members' confirmations. Nothing is stored, so each start begins in doubt.
+
+    Other components may read the public attributes, but change them only through the methods.
+    """
 
     def __init__(
         self, env: Environment, timers: Timers, ring: Ring, me: int, has_new_disk: bool
@@ -83,6 +86,17 @@ class Confirmation:
         self.met[member] = is_blank
         self.check_if_cluster_is_new()
 
+    def await_witnesses(self, members: Iterable[int]) -> None:
+        """Treat the disk as unconfirmed until these members have checked it."""
+        self.witnesses.update(members)
+
+    def stop_awaiting(self, members: set[int]) -> bool:
+        """Stop waiting for these members to check the disk. Return whether any was awaited."""
+        if self.witnesses.isdisjoint(members):
+            return False
+        self.witnesses -= members
+        return True
+
     def of_disk(self, partition: int) -> bool:
         """Return whether no owner of a partition can still reveal a rollback of this disk."""
         return not self.witnesses or self.witnesses.isdisjoint(self._ring.owners(partition))
@@ -91,6 +105,10 @@ class Confirmation:
         return not self.witnesses
 
     # The topology.
+
+    def on_epoch(self, member: int, epoch: int) -> None:
+        """Record the topology epoch that a member has reported."""
+        self.epochs[member] = epoch
 
     def of_topology(self) -> set[int]:
         """Return the other members that have reported no topology that is newer than the ring's."""

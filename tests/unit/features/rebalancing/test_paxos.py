@@ -176,7 +176,7 @@ class PaxosCluster:
         """Pass the first member's topology to the second member."""
         sender, receiver = self.members[source], self.members[other]
         receiver.learn(sender.ring.topology)
-        receiver.confirmation.epochs[source] = sender.ring.epoch
+        receiver.confirmation.on_epoch(source, sender.ring.epoch)
 
     def gossip_all(self) -> None:
         for source in self.members:
