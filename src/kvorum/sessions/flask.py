@@ -14,8 +14,9 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
 from functools import partial, wraps
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import flask
 from flask.json.tag import TaggedJSONSerializer
@@ -261,20 +262,24 @@ class Sessions(SessionInterface):
     def _store(self, app: flask.Flask, session: Session, response: flask.Response) -> None:
         """Save or delete the session, and set its cookie."""
         session.load()
-        is_retired = session.before is not None and session.before.origin.was_retired
-        if is_retired and _is_remembered_user(session):
-            # Storing this user would undo the logout, which has also deleted Flask-Login's cookie.
-            # If the browser still has that cookie, the next request restores the user again.
+        decision = _decide(
+            dict(session.items()),
+            session.before,
+            session.replaced,
+            self._login_fields,
+            is_modified=session.modified,
+            is_renewed=session.is_renewed,
+        )
+        if decision.forgets_user:
             del session["_user_id"], session[FRESH]
-        is_login = self._is_login(session)
-        if is_login or self._user(session) != self._stored_user(session.before):
+        if decision.renews_token:
             session.renew()
-        name, replaced = self.get_cookie_name(app), session.replaced
+        name = self.get_cookie_name(app)
         if session.has_login_cookie:
             response.delete_cookie(name + LOGIN_COOKIE_SUFFIX, **self._cookie_attributes(app))
             response.vary.add("Cookie")
-        if session or (is_retired and session.modified):
-            sets_cookie = self._save(app, session, replaced.key if replaced and is_login else "")
+        if decision.action is _Action.SAVE:
+            sets_cookie = self._save(app, session, decision.previous_token)
             # Refreshing the cookie must not undo a view's own change of that cookie.
             is_refresh = session.token == session.sent_token
             if sets_cookie and not (is_refresh and _has_cookie(response, name)):
@@ -282,18 +287,14 @@ class Sessions(SessionInterface):
                 expires = self.get_expiration_time(app, session)
                 response.set_cookie(name, session.token, expires=expires, **attributes)
                 response.vary.add("Cookie")
-        elif session.modified:
+        elif decision.action is _Action.DELETE:
             if session.token:
                 self._open_table().delete(session.token)
             response.delete_cookie(name, **self._cookie_attributes(app))
             response.vary.add("Cookie")
-        if replaced is not None and not replaced.has_ended:
-            erased = [field for field in replaced.stored if field != _csrf_field(app)]
-            # The previous token comes first, because only the replaced session knows it.
-            if replaced.origin.previous_key:
-                self._open_table().retire(replaced.origin.previous_key, erased)
-            if not is_login:
-                self._open_table().retire(replaced.key, erased)
+        for token in decision.retired_tokens:
+            erased = [field for field in decision.retired_fields if field != _csrf_field(app)]
+            self._open_table().retire(token, erased)
 
     def _cookie_attributes(self, app: flask.Flask) -> dict[str, Any]:
         return {
@@ -304,22 +305,6 @@ class Sessions(SessionInterface):
             "samesite": self.get_cookie_samesite(app) or self._default_samesite,
             "partitioned": self.get_cookie_partitioned(app),
         }
-
-    def _user(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the login fields that are set."""
-        return {name: fields[name] for name in self._login_fields if fields.get(name) is not None}
-
-    def _stored_user(self, saved: Saved | None) -> dict[str, Any]:
-        return self._user({name: _stored_value(saved, name) for name in self._login_fields})
-
-    def _is_login(self, session: Session) -> bool:
-        """Return whether a visitor has logged in, or a user has entered the password again."""
-        before = session.replaced or session.before
-        user, earlier_user = self._user(session), self._stored_user(before)
-        if user != earlier_user:
-            return not earlier_user
-        is_confirmed = bool(session.get(FRESH)) and not _stored_value(before, FRESH)
-        return is_confirmed and not session.is_renewed
 
     def _save(self, app: flask.Flask, session: Session, previous_token: str) -> bool:
         """Write the changed fields, and return whether the response must set the cookie."""
@@ -347,6 +332,93 @@ class Sessions(SessionInterface):
         return not session.permanent or bool(app.config["SESSION_REFRESH_EACH_REQUEST"])
 
 
+class _Action(Enum):
+    """What happens to the stored session and its cookie."""
+
+    NOTHING = auto()
+    SAVE = auto()
+    DELETE = auto()
+
+
+class _Decision(NamedTuple):
+    """The steps that store a session at the end of a request, in their order."""
+
+    # Whether to remove a user whom Flask-Login has restored from its own cookie.
+    forgets_user: bool
+    renews_token: bool
+    action: _Action
+    # After a login, the token that the new one replaces. Otherwise it is empty.
+    previous_token: str
+    # The tokens to retire, and the fields of the session that has ended.
+    retired_tokens: list[str]
+    retired_fields: list[str]
+
+
+def _decide(
+    fields: Mapping[str, Any],
+    before: Saved | None,
+    replaced: Saved | None,
+    login_fields: tuple[str, ...],
+    *,
+    is_modified: bool,
+    is_renewed: bool,
+) -> _Decision:
+    """Decide how to store a session with these attributes, without changing anything."""
+    is_retired = before is not None and before.origin.was_retired
+    # Storing a remembered user would undo the logout, which has also deleted Flask-Login's cookie.
+    # If the browser still has that cookie, the next request restores the user again.
+    forgets_user = is_retired and _is_remembered_user(fields)
+    if forgets_user:
+        fields = {name: fields[name] for name in fields if name not in ("_user_id", FRESH)}
+
+    is_login = _is_login(fields, replaced or before, login_fields, is_renewed)
+    renews_token = is_login or _user(fields, login_fields) != _stored_user(before, login_fields)
+    if renews_token:
+        replaced = replaced or before
+
+    is_modified = is_modified or forgets_user or renews_token
+    if fields or (is_retired and is_modified):
+        action = _Action.SAVE
+    else:
+        action = _Action.DELETE if is_modified else _Action.NOTHING
+
+    retired_tokens = []
+    if replaced is not None and not replaced.has_ended:
+        # The previous token comes first, because only the replaced session knows it.
+        if replaced.origin.previous_key:
+            retired_tokens.append(replaced.origin.previous_key)
+        if not is_login:
+            retired_tokens.append(replaced.key)
+    return _Decision(
+        forgets_user,
+        renews_token,
+        action,
+        previous_token=replaced.key if replaced and is_login else "",
+        retired_tokens=retired_tokens,
+        retired_fields=list(replaced.stored) if replaced else [],
+    )
+
+
+def _is_login(
+    fields: Mapping[str, Any], before: Saved | None, login_fields: tuple[str, ...], is_renewed: bool
+) -> bool:
+    """Return whether a visitor has logged in, or a user has entered the password again."""
+    earlier_user = _stored_user(before, login_fields)
+    if _user(fields, login_fields) != earlier_user:
+        return not earlier_user
+    is_confirmed = bool(fields.get(FRESH)) and not _stored_value(before, FRESH)
+    return is_confirmed and not is_renewed
+
+
+def _user(fields: Mapping[str, Any], login_fields: tuple[str, ...]) -> dict[str, Any]:
+    """Return the login fields that are set."""
+    return {name: fields[name] for name in login_fields if fields.get(name) is not None}
+
+
+def _stored_user(saved: Saved | None, login_fields: tuple[str, ...]) -> dict[str, Any]:
+    return _user({name: _stored_value(saved, name) for name in login_fields}, login_fields)
+
+
 def _stored_value(saved: Saved | None, name: str) -> Any:
     return VALUES.decode(saved.stored[name]) if saved and name in saved.stored else None
 
@@ -360,9 +432,9 @@ def _csrf_field(app: flask.Flask) -> str:
     return str(app.config.get("WTF_CSRF_FIELD_NAME", "csrf_token"))
 
 
-def _is_remembered_user(session: Session) -> bool:
+def _is_remembered_user(fields: Mapping[str, Any]) -> bool:
     """Return whether Flask-Login took the user from its own cookie. A login also sets ``_id``."""
-    return "_user_id" in session and session.get(FRESH) is False and "_id" not in session
+    return "_user_id" in fields and fields.get(FRESH) is False and "_id" not in fields
 
 
 def _is_static_file() -> bool:
