@@ -228,7 +228,7 @@ class Exemption(Enum):
         "changes.md#how-long-changes-are-kept",
         "counts as lost until it has caught up",
     )
-    # A key whose last delivery the cluster has forgotten (``checks/lost_deliveries.py``).
+    # A key whose last delivery the cluster has forgotten (``checks/readers/lost_deliveries.py``).
     LOST_RECEIPT = Limit(
         "changes.md#after-a-loss-of-data",
         "The keys that the consumer received last may then stay wrong",

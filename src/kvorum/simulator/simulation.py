@@ -23,18 +23,18 @@ from kvorum.model.cluster.topology import (
     topology_hash,
 )
 from kvorum.model.placement.rebalance import on_separate_machines
-from kvorum.simulator.checks.damage import find_remaining_damage
 from kvorum.simulator.checks.data_loss import DataLoss
-from kvorum.simulator.checks.expiry import ExpiryChecker
-from kvorum.simulator.checks.forgetting import check_forgotten_members
+from kvorum.simulator.checks.disks.damage import find_remaining_damage
+from kvorum.simulator.checks.disks.rollbacks import RollbackChecker
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.invariants import InvariantChecker
-from kvorum.simulator.checks.lag import LagChecker
-from kvorum.simulator.checks.liveness import LivenessChecker
-from kvorum.simulator.checks.lost_regions import LostRegionChecker
-from kvorum.simulator.checks.machines import MachineChecker
-from kvorum.simulator.checks.rollbacks import RollbackChecker
-from kvorum.simulator.checks.wiped_region import WipedRegionChecker
+from kvorum.simulator.checks.membership.forgetting import check_forgotten_members
+from kvorum.simulator.checks.membership.machines import MachineChecker
+from kvorum.simulator.checks.regions.lag import LagChecker
+from kvorum.simulator.checks.regions.lost_regions import LostRegionChecker
+from kvorum.simulator.checks.regions.wiped_region import WipedRegionChecker
+from kvorum.simulator.checks.replicas.expiry import ExpiryChecker
+from kvorum.simulator.checks.requests.liveness import LivenessChecker
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan

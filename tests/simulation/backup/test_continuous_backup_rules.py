@@ -13,7 +13,7 @@ from kvorum.backup.continuous import jobs, service
 from kvorum.base.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.simulator.checks.restore_points import ITEM_TABLES, Key
+from kvorum.simulator.checks.backup.restore_points import ITEM_TABLES, Key
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_continuous import draw_continuous
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan

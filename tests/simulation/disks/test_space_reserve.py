@@ -14,7 +14,7 @@ from kvorum.base.thresholds import lowered
 from kvorum.cli.cluster import convert_layout
 from kvorum.errors import Overloaded
 from kvorum.protocol.disk.space import DiskSpace
-from kvorum.simulator.checks.disk_space import FULL, PAUSED
+from kvorum.simulator.checks.disks.disk_space import FULL, PAUSED
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_space import DISK_BYTES, RESERVE_BYTES, draw_space
 from kvorum.simulator.plans.plan import Plan

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.api.dynamodb.errors import THROTTLED, Failure
 from kvorum.api.dynamodb.store import writes
-from kvorum.simulator.checks.dynamodb_availability import owners_of
+from kvorum.simulator.checks.dynamodb.availability import owners_of
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads import dynamodb_sdk
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed

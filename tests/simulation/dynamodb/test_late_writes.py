@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.protocol.requests.forward import Forwarder
-from kvorum.simulator.checks.dynamodb_availability import owners_of
+from kvorum.simulator.checks.dynamodb.availability import owners_of
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.wire import framing

@@ -6,7 +6,7 @@ from kvorum.api.dynamodb.native_port import NativePort
 from kvorum.api.dynamodb.store import catalog
 from kvorum.base.durations import DESCRIPTION_CACHE
 from kvorum.model.dynamodb_names import CATALOG_TABLE
-from kvorum.simulator.checks.dynamodb_availability import (
+from kvorum.simulator.checks.dynamodb.availability import (
     available_keys,
     catalog_majority,
     owners_of,

@@ -1,4 +1,4 @@
-"""The replication lag is a true bound, and returns to normal (``simulator/checks/lag.py``).
+"""The replication lag is a true bound, and returns to normal (``simulator/checks/regions/lag.py``).
 
 Each scenario runs with the code as it is, and with deliberate mistakes that the checker must catch.
 With two regions from the start, a, c and e are in eu, the primary region, and b, d and f are in us.
@@ -12,7 +12,7 @@ import pytest
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy, AntiEntropySession
-from kvorum.simulator.checks.lag import NORMAL_LAG_US
+from kvorum.simulator.checks.regions.lag import NORMAL_LAG_US
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus

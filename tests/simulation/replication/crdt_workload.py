@@ -22,7 +22,7 @@ from kvorum.model.records.crdt_set_map import name_of
 from kvorum.model.records.record import Value, split_values
 from kvorum.protocol.replicas import version_writer
 from kvorum.protocol.requests.get import GetCoordinator
-from kvorum.simulator.checks.outcomes import OutcomeObserver
+from kvorum.simulator.checks.requests.outcomes import OutcomeObserver
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import draw_plan

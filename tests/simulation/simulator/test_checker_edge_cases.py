@@ -15,7 +15,7 @@ from kvorum.model.records.merge import dot_set_of, values_by_dot
 from kvorum.model.records.reapable import without_actors
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import NOT_READY
-from kvorum.simulator.checks.writability import WritabilityChecker
+from kvorum.simulator.checks.requests.writability import WritabilityChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.run import run_seed
 from kvorum.simulator.runtime.ledger import Cause, Loss

@@ -14,7 +14,7 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
 from kvorum.protocol.health.verdict import Reason
-from kvorum.simulator.checks.convergence import pending_moves
+from kvorum.simulator.checks.replicas.convergence import pending_moves
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.damage_repair import RESTART_US

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from kvorum.simulator.checks.dynamodb_history import Log
+from kvorum.simulator.checks.dynamodb.history import Log
 from kvorum.simulator.workloads.dynamodb_calls import log_of
 
 

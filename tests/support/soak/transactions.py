@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from kvorum.base.overrides import override
-from kvorum.simulator.checks.dynamodb_history import DynamoHistory, Log
+from kvorum.simulator.checks.dynamodb.history import DynamoHistory, Log
 from kvorum.simulator.workloads.dynamodb_calls import (
     INDEXED,
     STREAMED,

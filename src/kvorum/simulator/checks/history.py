@@ -18,8 +18,7 @@ from kvorum.model.records.merge import dot_set_of, lacks_data, values_by_dot
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import ReplicaRole
-from kvorum.simulator.checks.dead_ranges import DeadRangeChecker
-from kvorum.simulator.checks.hint_bounds import check_hint_bounds
+from kvorum.simulator.checks.disks.dead_ranges import DeadRangeChecker
 from kvorum.simulator.checks.key_history import (
     REFUSED,
     AcknowledgedCopy,
@@ -27,10 +26,11 @@ from kvorum.simulator.checks.key_history import (
     Write,
     WrittenVersion,
 )
-from kvorum.simulator.checks.merge_laws import MergeLaws
-from kvorum.simulator.checks.node_invariants import check_memory_bounds, check_not_stuck
-from kvorum.simulator.checks.outcomes import OutcomeObserver
-from kvorum.simulator.checks.write_order import WriteOrderChecker
+from kvorum.simulator.checks.replicas.hint_bounds import check_hint_bounds
+from kvorum.simulator.checks.replicas.merge_laws import MergeLaws
+from kvorum.simulator.checks.replicas.node_invariants import check_memory_bounds, check_not_stuck
+from kvorum.simulator.checks.requests.outcomes import OutcomeObserver
+from kvorum.simulator.checks.requests.write_order import WriteOrderChecker
 from kvorum.simulator.runtime.ledger import STORE, SYNCED, Cause, Loss
 from kvorum.wire.client_frames import PutRequest
 
@@ -622,7 +622,7 @@ class History(OutcomeObserver):
         if write.read_first:
             # The coordinator read the key before writing, so the client's context does not show
             # which versions the put replaced. Take the replaced versions from the new record
-            # instead. ``write_order.py`` checks that the put was allowed to replace them.
+            # instead. ``requests/write_order.py`` checks that the put was allowed to replace them.
             past = history.mask_of(dot_set_of(record)) & ~version.bit
             for dot in values_by_dot(record):
                 known = self.dots.get(dot)

@@ -26,25 +26,26 @@ Each failure message begins with the name of its checker:
 - ``hint shed``: a hint was evicted although too few owners have its record.
 - ``hint bounds``: the hints on a node exceed their size limits.
 - ``link bounds``, ``write buffer bounds``, ``request bounds``: a node exceeds one of its memory
-  limits (``node_invariants.py``).
-- ``stuck``: an open request has no pending event that could complete it (``node_invariants.py``).
+  limits (``replicas/node_invariants.py``).
+- ``stuck``: an open request has no pending event that could complete it
+  (``replicas/node_invariants.py``).
 - ``expired early``, ``outlived``: a get reported a value as expired too early, or returned it
-  after its expiry (``expiry.py``).
+  after its expiry (``replicas/expiry.py``).
 - ``dropped early``, ``reaped early``: a node discarded the data of an expiring value, or removed
-  the value, too early (``expiry.py``).
+  the value, too early (``replicas/expiry.py``).
 - ``tombstones left``: deleted or expired records remain long after they could have been reaped.
 - ``due index``: a record lacks the row that would cause its expiry or removal.
 - ``hints left``: hints remain long after their owners have returned.
 - ``forked``: two different topologies were chosen for the same epoch.
 - ``late``: a request completed after its deadline.
 - ``not prompt``, ``refused``: during network partitions, a request was slow or was refused
-  although enough nodes were reachable (``liveness.py``).
+  although enough nodes were reachable (``requests/liveness.py``).
 - ``endless``: a request never completed.
 - ``exception``: the code raised an unexpected exception, for example from a failed assertion.
 - ``unbelieved``: after all faults were healed, a node keeps considering a running member
-  suspect or dead (``member_status.py``).
+  suspect or dead (``membership/member_status.py``).
 - ``unavailable``: a request failed in a healthy cluster, or a put failed although a quorum was
-  available (``writability.py``).
+  available (``requests/writability.py``).
 
 ``history.py`` checks each record as it is stored:
 
@@ -61,25 +62,27 @@ Each failure message begins with the name of its checker:
 - ``overtaken``: a last-write-wins put got an earlier timestamp than a reaped value.
 - ``set aside``: a node treated its replica as stale without a reason.
 - ``expiry``: a value's expiry time does not match its table's time to live.
-- ``merge``: merging violates an algebraic law (``merge_laws.py``).
+- ``merge``: merging violates an algebraic law (``replicas/merge_laws.py``).
 
-``write_order.py`` reports ``reordered`` and ``not replaced`` if writes take effect out of order.
+``requests/write_order.py`` reports ``reordered`` and ``not replaced`` if writes take effect out of
+order.
 
 Other modules check features that only some plans use:
 
-- Regions: ``given up`` (``lost_regions.py``), ``renewed`` (``wiped_region.py``), ``lag`` and
-  ``lag stays`` (``lag.py``).
+- Regions: ``given up`` (``regions/lost_regions.py``), ``renewed`` (``regions/wiped_region.py``),
+  ``lag`` and ``lag stays`` (``regions/lag.py``).
 - Atomic tables: ``not atomic`` and ``split log`` (``workloads/atomic_table.py``), and ``feed``
-  (``workloads/change_feed.py`` and ``feeds.py``).
-- Dead members: ``forgotten`` (``forgetting.py``).
-- Machines: ``machine lost``, ``one machine`` and ``crowded`` (``machines.py``).
-- Consumers: ``follow`` (``workloads/follow.py`` and ``lost_deliveries.py``).
-- Users: ``let in``, ``locked out``, ``impostor`` and ``users differ`` (``users.py``).
-- Reads: ``unseen`` (``read_your_writes.py``) and ``range differs`` (``ranges.py``).
+  (``workloads/change_feed.py`` and ``readers/feeds.py``).
+- Dead members: ``forgotten`` (``membership/forgetting.py``).
+- Machines: ``machine lost``, ``one machine`` and ``crowded`` (``membership/machines.py``).
+- Consumers: ``follow`` (``workloads/follow.py`` and ``readers/lost_deliveries.py``).
+- Users: ``let in``, ``locked out``, ``impostor`` and ``users differ`` (``requests/users.py``).
+- Reads: ``unseen`` (``requests/read_your_writes.py``) and ``range differs``
+  (``readers/ranges.py``).
 
-For every kind of table, ``refused visible`` (``refused_writes.py``) reports a stored write that its
-client saw refused, and ``miscounted`` (``request_counts.py``) reports request counters that differ
-from the responses that clients were sent.
+For every kind of table, ``refused visible`` (``requests/refused_writes.py``) reports a stored write
+that its client saw refused, and ``miscounted`` (``requests/request_counts.py``) reports request
+counters that differ from the responses that clients were sent.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -99,7 +102,6 @@ from kvorum.model.records.merge import dot_set_of, values_by_dot, without_data
 from kvorum.model.records.reapable import is_reapable, reapable_at
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.model.records.stored_record import record_of
-from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.key_history import (
     FOREVER,
@@ -108,6 +110,7 @@ from kvorum.simulator.checks.key_history import (
     Write,
     WrittenVersion,
 )
+from kvorum.simulator.checks.replicas.convergence import differences, record_at
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, TablePlan
 from kvorum.simulator.refusal_causes import RefusalCause
@@ -733,7 +736,7 @@ class InvariantChecker:
         for owner, stored in records.items():
             record = record or stored
             # Each owner discards the data of an expired value on its own timer, so the others may
-            # be about to follow. ``expiry.py`` checks that no owner does so too early.
+            # be about to follow. ``replicas/expiry.py`` checks that no owner does so too early.
             is_expired = bool(stored) and is_reapable(stored, wall, skew)
             is_discarded = is_expired and without_data(stored) in records.values()
             content = without_data(stored) if is_discarded else stored

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import structs
 
 from kvorum.model.quorum import Durability
-from kvorum.simulator.checks.restore_points import ITEM_TABLES, TABLES
+from kvorum.simulator.checks.backup.restore_points import ITEM_TABLES, TABLES
 from kvorum.simulator.plans.generate import SEED_RANGE, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork

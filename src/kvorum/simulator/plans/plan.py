@@ -117,7 +117,9 @@ class Plan:
     # stay false, because stored plans omit default values.
     table_layout: bool = False
     disk_delay: int = 5_000
-    disk_bytes: int = 0  # The size of each disk, or 0 for no limit (``checks/disk_space.py``).
+    disk_bytes: int = (
+        0  # The size of each disk, or 0 for no limit (``checks/disks/disk_space.py``).
+    )
     clients: int = 0
     keys: int = 1
     value_bytes: int = 0
@@ -141,7 +143,7 @@ class Plan:
     # no authentication.
     users: int = 0
     # Whether operations must complete promptly if enough nodes are reachable
-    # (``checks/liveness.py``).
+    # (``checks/requests/liveness.py``).
     prompt: bool = False
     # Whether clients connect only to the addresses that they were given, so that nodes must forward
     # requests.

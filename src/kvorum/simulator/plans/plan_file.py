@@ -16,7 +16,7 @@ from kvorum.base.thresholds import CONSTANTS
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.topology import MEMBER_NAME, ZONE_NAME
 from kvorum.model.quorum import Durability
-from kvorum.simulator.checks.restore_points import TABLES
+from kvorum.simulator.checks.backup.restore_points import TABLES
 from kvorum.simulator.faults.node_faults import FAULTS
 from kvorum.simulator.plans import generate_continuous, generate_dynamodb
 from kvorum.simulator.plans.generate import KINDS

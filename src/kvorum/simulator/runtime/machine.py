@@ -17,7 +17,7 @@ from kvorum.protocol.disk.space import Write
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
-from kvorum.simulator.checks.layouts import misread_after_rollback, unfinished_conversion
+from kvorum.simulator.checks.disks.layouts import misread_after_rollback, unfinished_conversion
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair

@@ -2,7 +2,7 @@
 
 The backups of a run share the folder, so they are incremental. Some are killed, and the next backup
 resumes their work. One more backup is made after all faults have been healed. Each complete backup
-is checked (``checks/backups.py``), and one of them is restored (``restore.py``).
+is checked (``checks/backup/backups.py``), and one of them is restored (``restore.py``).
 """
 
 from contextlib import closing
@@ -19,7 +19,7 @@ from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed
 from kvorum.model.key_hashing import table_id_of
-from kvorum.simulator.checks.backups import (
+from kvorum.simulator.checks.backup.backups import (
     FinishedBackup,
     check_atomic_writes,
     check_complete_backup,

@@ -2,8 +2,9 @@
 
 The service writes to a real temporary folder. It is killed and restarted at the planned times. Once
 the faults are healed, it must make the cluster restorable again. All restore points are
-then read with the real restore code, and checked by ``checks/restore_points.py``. Some runs end
-with a disaster, after which ``checks/default_restore.py`` checks a restore without a time.
+then read with the real restore code, and checked by ``checks/backup/restore_points.py``. Some runs
+end with a disaster, after which ``checks/backup/default_restore.py`` checks a restore without a
+time.
 """
 
 from collections.abc import Callable
@@ -30,10 +31,15 @@ from kvorum.features.backup.reader import BackupReader
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.simulator.allowances import SETTLE_US
-from kvorum.simulator.checks.backups import FinishedBackup
-from kvorum.simulator.checks.convergence import record_at
-from kvorum.simulator.checks.default_restore import is_skipped_silently, omitted_writes
-from kvorum.simulator.checks.restore_points import ITEM_TABLES, TABLES, Key, RestorePointChecker
+from kvorum.simulator.checks.backup.backups import FinishedBackup
+from kvorum.simulator.checks.backup.default_restore import is_skipped_silently, omitted_writes
+from kvorum.simulator.checks.backup.restore_points import (
+    ITEM_TABLES,
+    TABLES,
+    Key,
+    RestorePointChecker,
+)
+from kvorum.simulator.checks.replicas.convergence import record_at
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork

@@ -9,9 +9,9 @@ from kvorum.api.dynamodb.native_port import NativePort
 from kvorum.api.dynamodb.streams.operations import ITERATOR_SECONDS
 from kvorum.base.durations import CLAIM_ABANDONED_AFTER
 from kvorum.model.rate_limits import REQUESTS
-from kvorum.simulator.checks.dynamodb_availability import check_catalog_outage
-from kvorum.simulator.checks.dynamodb_history import DynamoHistory
-from kvorum.simulator.checks.dynamodb_leftovers import leftovers
+from kvorum.simulator.checks.dynamodb.availability import check_catalog_outage
+from kvorum.simulator.checks.dynamodb.history import DynamoHistory
+from kvorum.simulator.checks.dynamodb.leftovers import leftovers
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork

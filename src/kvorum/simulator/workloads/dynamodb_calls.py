@@ -1,4 +1,4 @@
-"""The DynamoDB calls of simulated applications, recorded for ``checks/dynamodb_history.py``.
+"""The DynamoDB calls of simulated applications, recorded for ``checks/dynamodb/history.py``.
 
 An item's key is written as ``table/id``. Besides its log, an item has two index keys: ``tag``,
 which the writer chooses, and ``version``, which the leader computes from the previous item.
@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, Final
 
 from kvorum.api.dynamodb.schema.attribute_values import Item
-from kvorum.simulator.checks.dynamodb_history import DynamoHistory, Log, Read, Search, Write
+from kvorum.simulator.checks.dynamodb.history import DynamoHistory, Log, Read, Search, Write
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk, key_schema
 
 INDEXED: Final = "indexed"  # The table with indexes.

@@ -1,4 +1,4 @@
-"""Writes and reads DynamoDB items with a time to live, for ``checks/dynamodb_expiry.py``.
+"""Writes and reads DynamoDB items with a time to live, for ``checks/dynamodb/expiry.py``.
 
 The table has no stream, because a stream's consumer would remove forgotten locks.
 """
@@ -7,9 +7,9 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from kvorum.simulator.checks.dynamodb_expiry import ExpiryHistory, Token
-from kvorum.simulator.checks.expiry import RESIDUE_MAX_US
+from kvorum.simulator.checks.dynamodb.expiry import ExpiryHistory, Token
 from kvorum.simulator.checks.linearizable import NEVER
+from kvorum.simulator.checks.replicas.expiry import RESIDUE_MAX_US
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import EPOCH

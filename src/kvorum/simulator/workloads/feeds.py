@@ -1,4 +1,4 @@
-"""Writers and consumers of several atomic tables, whose feeds ``checks/feeds.py`` checks.
+"""Writers and consumers of several atomic tables, whose feeds ``checks/readers/feeds.py`` checks.
 
 One table is quiet, one fills the nodes' space for changes, one has expiring values and may get a
 rate limit, and one is dropped and created again. The consumers run the client's own code. They
@@ -20,7 +20,7 @@ from kvorum.model.key_hashing import table_id_of
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
-from kvorum.simulator.checks.feeds import FeedChecker, FeedWrite, Subscription
+from kvorum.simulator.checks.readers.feeds import FeedChecker, FeedWrite, Subscription
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient

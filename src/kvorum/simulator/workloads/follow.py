@@ -6,7 +6,7 @@ converges and reaps its tombstones. Then one worker runs until it is idle, and t
 the table.
 
 A key may differ only if a loss of data has destroyed the cluster's record of its last delivery
-(``checks/lost_deliveries.py``).
+(``checks/readers/lost_deliveries.py``).
 """
 
 import logging
@@ -22,7 +22,7 @@ from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
 from kvorum.model.key_hashing import SPACE_RECORDS, engine_key, table_id_of
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
-from kvorum.simulator.checks.lost_deliveries import Delivery, LostDeliveryChecker
+from kvorum.simulator.checks.readers.lost_deliveries import Delivery, LostDeliveryChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.progress import Progress

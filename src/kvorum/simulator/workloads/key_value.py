@@ -37,7 +37,7 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.users import OWNER, key_of
 from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
-from kvorum.simulator.checks.read_your_writes import check_get_after
+from kvorum.simulator.checks.requests.read_your_writes import check_get_after
 from kvorum.simulator.plans.plan import FIRST_CLIENT, LISTING_KINDS, SECRET, PlannedWork, TablePlan
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.workloads.listing import SimulatedListing

@@ -1,6 +1,6 @@
 """Lists a table as ``Table.keys``, ``Table.records`` and exports do, while faults are injected.
 
-The listings run the client's own code. ``checks/listings.py`` checks what they return.
+The listings run the client's own code. ``checks/readers/listings.py`` checks what they return.
 """
 
 from functools import partial
@@ -11,7 +11,7 @@ from kvorum.client.listing import Listing
 from kvorum.client.ops.requests import Request
 from kvorum.client.record_listing import RecordWalk, records_of
 from kvorum.errors import TRANSIENT_ERRORS, UnknownTable
-from kvorum.simulator.checks.listings import ListingChecker
+from kvorum.simulator.checks.readers.listings import ListingChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import TablePlan
 

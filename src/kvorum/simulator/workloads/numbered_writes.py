@@ -1,4 +1,4 @@
-"""Writes unique numbers to every kind of table, for ``checks/restore_points.py``.
+"""Writes unique numbers to every kind of table, for ``checks/backup/restore_points.py``.
 
 The kinds of planned operations are ``write``, ``delete``, and ``expire``, which is a write with a
 time to live. An operation on a DynamoDB table is a transaction.
@@ -15,7 +15,7 @@ from kvorum.errors import KvorumError, Refused
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.table_options import TableOptions
-from kvorum.simulator.checks.restore_points import (
+from kvorum.simulator.checks.backup.restore_points import (
     COUNTER_BASE,
     COUNTER_WRITES_MAX,
     ITEM_TABLES,

@@ -19,8 +19,12 @@ from kvorum.model.records.crdt_counter import is_cleared
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import Value, split_values
 from kvorum.simulator.allowances import SETTLE_US
-from kvorum.simulator.checks.backups import FinishedBackup, earlier_additions, is_missing_wrongly
-from kvorum.simulator.checks.convergence import record_at
+from kvorum.simulator.checks.backup.backups import (
+    FinishedBackup,
+    earlier_additions,
+    is_missing_wrongly,
+)
+from kvorum.simulator.checks.replicas.convergence import record_at
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans import generate, generate_multi_region
 from kvorum.simulator.plans.plan import SECOND, Plan

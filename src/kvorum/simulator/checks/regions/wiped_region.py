@@ -8,8 +8,8 @@ other regions had before the wipe and still have.
 from typing import TYPE_CHECKING
 
 from kvorum.client.results import Found
-from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.checks.key_history import KeyHistory
+from kvorum.simulator.checks.replicas.convergence import record_at
 from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:

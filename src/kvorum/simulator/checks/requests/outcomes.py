@@ -3,8 +3,8 @@
 from typing import TYPE_CHECKING
 
 from kvorum.base.overrides import override
-from kvorum.simulator.checks.refused_writes import RefusedWriteChecker
-from kvorum.simulator.checks.request_counts import RequestCounts
+from kvorum.simulator.checks.requests.refused_writes import RefusedWriteChecker
+from kvorum.simulator.checks.requests.request_counts import RequestCounts
 from kvorum.simulator.observer import SimulationObserver
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ the backup can supply, apart from those of a brief final gap, which it must ment
 from collections.abc import Iterator
 from typing import Final
 
-from kvorum.simulator.checks.restore_points import Key, NumberedWrite, RestorePointChecker
+from kvorum.simulator.checks.backup.restore_points import Key, NumberedWrite, RestorePointChecker
 from kvorum.simulator.plans.plan import SECOND
 
 NOTED_GAP_MAX_US: Final = 10 * SECOND

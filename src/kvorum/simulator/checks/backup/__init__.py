@@ -1,0 +1,1 @@
+"""Checkers for backups and restores."""

@@ -1,0 +1,1 @@
+"""Checkers for the status and removal of members, and machines with several nodes."""

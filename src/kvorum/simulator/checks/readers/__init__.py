@@ -1,0 +1,1 @@
+"""Checkers for listings, range reads, change feeds and ``follow()``."""

@@ -1,0 +1,1 @@
+"""Checkers for clusters with several regions."""

@@ -1,0 +1,1 @@
+"""Checkers for the records and hints that nodes store."""
