@@ -25,8 +25,8 @@ from benchmarks.large.plan import check_count
 from benchmarks.requests.dynamodb_client import Servers
 from kvorum.base.config import NodeConfig
 from kvorum.base.retry import ProgressTimeout
-from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
 from kvorum.model.quorum import Durability
 from kvorum.server.disk.engine_benchmark import evict_page_cache

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from benchmarks.harness.c_programs import program
 from benchmarks.harness.stalls import showing_stalls
 from kvorum.base.retry import ProgressTimeout, work_done
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 from kvorum.model.cluster.topology import DEFAULT_N, ENTROPY_BYTES, Member, Topology, make_topology
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from benchmarks.harness.clusters import NODES, START_TIMEOUT_SECONDS, Cluster, ClusterFailed, pinned
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 
 KEY: Final = b"k000000000000000"  # placeholder that the load generator replaces with each key
 # names a directory with cassandra-all and its dependencies

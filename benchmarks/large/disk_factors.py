@@ -29,7 +29,7 @@ from benchmarks.harness.progress import reporting
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.large.data_kinds import KINDS, Items, Values
 from benchmarks.requests.dynamodb_client import Servers
-from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
+from kvorum.local.child_processes import LocalCluster, NodeProcess
 from kvorum.model.keyspace import KEY_SUMMARY, SPACE_LOG
 from kvorum.server.disk.datadir import engine_folder
 from kvorum.server.disk.engine_registry import open_engine

@@ -24,7 +24,7 @@ from benchmarks.large.plan import Plan, Step, check_count, check_export
 from benchmarks.large.steady_writer import SteadyWriter
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.base.retry import ProgressTimeout
-from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
+from kvorum.local.child_processes import LocalCluster, NodeProcess
 from kvorum.model.quorum import Durability
 from kvorum.wire.messages import StatusAnswer
 

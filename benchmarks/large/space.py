@@ -18,7 +18,7 @@ from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.large.data_kinds import json_values
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.large.plan import check_count
-from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.local.child_processes import LocalCluster
 from kvorum.testing.processes import running
 from scripts import compiled
 

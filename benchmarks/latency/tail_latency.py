@@ -23,8 +23,8 @@ from benchmarks.harness.options import IsCompiled, Results, Seconds
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.latency.clients import FAILED, VALUE
 from benchmarks.latency.overload import goodput, raise_load
-from kvorum.cli.node.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.model.cluster.topology import DEFAULT_N, Topology
 from kvorum.model.quorum import Durability
 from scripts import compiled

@@ -24,7 +24,7 @@ from benchmarks.harness.other_stores import NotInstalled, started, wait_until
 from benchmarks.harness.results import append, show
 from benchmarks.requests.dynamodb_client import connect, request, send
 from benchmarks.requests.macro import cpu_seconds, settle
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 from scripts import compiled
 
 SCRIPT: Final = Path(__file__).parents[1] / "limit" / "dynamodb.lua"

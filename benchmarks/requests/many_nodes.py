@@ -34,7 +34,7 @@ from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.dynamodb_client import Servers
 from benchmarks.requests.dynamodb_throughput import SCRIPT, TABLE
 from benchmarks.requests.macro import settle
-from kvorum.cli.node.child_processes import LocalCluster, NodePorts, free_ports
+from kvorum.local.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS, ENTROPY_BYTES, Member, make_topology
 
 FIGURE: Final = "One cluster, relative to independent clusters of three nodes"

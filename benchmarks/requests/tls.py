@@ -26,10 +26,10 @@ from benchmarks.harness.options import Results, Rounds, Seconds
 from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.cluster.certificates import make_file
-from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.net.credentials import format_connection_url, read_ca
 from kvorum.client.sync_client import Client
+from kvorum.local.child_processes import LocalCluster
 
 KEYS: Final = 1000
 VALUE: Final = b"v" * 100

@@ -13,7 +13,7 @@ import kvorum
 from benchmarks.harness.clusters import Cluster, ClusterFailed
 from benchmarks.requests.dynamodb_client import Servers
 from benchmarks.slow_disk.volume import Volume
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 
 FOUNDERS: Final = "abc"
 NEWCOMER: Final = "d"

@@ -14,8 +14,9 @@ import psutil
 import pytest
 
 import kvorum
-from kvorum.cli.framework.error_handling import IN_USE, NodeFailed
-from kvorum.cli.node.child_processes import LocalCluster, free_ports
+from kvorum.cli.framework.error_handling import IN_USE
+from kvorum.local.child_processes import LocalCluster, free_ports
+from kvorum.local.node_failure import NodeFailed
 from tests.support.command_line import kvorum as typed
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster, up

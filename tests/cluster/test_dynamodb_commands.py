@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 from tests.cluster.test_check_of_passing_tests import functions
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import KVORUM

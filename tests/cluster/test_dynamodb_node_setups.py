@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 from tests.cluster.test_dynamodb_commands import (
     ENVIRONMENT,
     LOAD,

@@ -14,8 +14,8 @@ from urllib.request import ProxyHandler, build_opener
 import yaml
 
 from kvorum.cli.cluster.certificates import make_file
-from kvorum.cli.node.child_processes import NodePorts, NodeProcess, free_ports, port_problem
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import NodePorts, NodeProcess, free_ports, port_problem
 from tests.support.processes.cluster import KVORUM, running_cluster
 from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires

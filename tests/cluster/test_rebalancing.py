@@ -5,8 +5,8 @@ import subprocess
 
 import msgspec
 
-from kvorum.cli.node.child_processes import NodeProcess, free_ports
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import NodeProcess, free_ports
 from kvorum.model.cluster.topology import encode_topology
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.processes.writers import Writers, value_of

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli import main
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 from tests.support.processes.cluster import RunningCluster
 
 JOIN = ["serve", "--name", "d", "--engine", "memory"]

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from kvorum.cli.node.child_processes import NodeProcess
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, OutcomeUnknown
+from kvorum.local.child_processes import NodeProcess
 from tests.support.command_line import kvorum
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import running_cluster

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.node.child_processes import free_ports
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
+from kvorum.local.child_processes import free_ports
 from kvorum.wire.messages import StatusAnswer
 from tests.support.command_line import kvorum as typed
 from tests.support.processes.broken_node import break_nodes

@@ -18,7 +18,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 import kvorum
-from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.local.child_processes import LocalCluster
 from kvorum.testing.processes import running
 from kvorum.triggers import DeadLetters
 from tests.cluster.test_triggers import SECRET, STREAM, create, resource_at

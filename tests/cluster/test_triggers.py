@@ -22,9 +22,9 @@ from aws_lambda_powertools.utilities.batch import (
 
 import kvorum
 from kvorum.api.admin.status.consumer_status import consumer_state
-from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.dynamodb import DynamoRequest
 from kvorum.client.net.credentials import format_connection_url, read_ca
+from kvorum.local.child_processes import LocalCluster
 from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.trigger_state import state_key
 from kvorum.server.tls.certificates import issue, new_cluster

@@ -12,7 +12,7 @@ pytestmark = [requires("conda-python"), pytest.mark.timeout(900)]
 SECURE_CLUSTER = """
 import asyncio, os, subprocess, sys
 import kvorum
-from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.local.child_processes import LocalCluster
 from kvorum.testing.processes import running
 
 def command(*words):

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from tests.support.waiting import Stopwatch
 
 if TYPE_CHECKING:
-    from kvorum.cli.node.child_processes import NodeProcess
+    from kvorum.local.child_processes import NodeProcess
 
 GRACE_SECONDS = 2.0
 # The nodes of shared clusters. They are not leaks, although any test may restart them.

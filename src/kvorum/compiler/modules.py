@@ -72,6 +72,7 @@ INDEPENDENT: Final = (
     "api/rest/",
     "cli/",
     "evaluate/",
+    "local/",
     "sessions/",
     "testing/",
 )

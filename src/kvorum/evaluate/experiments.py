@@ -3,17 +3,23 @@
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
-from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.evaluate.daily_cycle import evaluate_daily_cycle
 from kvorum.evaluate.divergent_versions import evaluate_versions
-from kvorum.evaluate.latency import NODES, evaluate_buffer, evaluate_coordination, evaluate_day
+from kvorum.evaluate.latency import (
+    NODES,
+    Progress,
+    evaluate_buffer,
+    evaluate_coordination,
+    evaluate_day,
+)
 from kvorum.evaluate.load_balance import evaluate_load_balance, evaluate_strategies
 from kvorum.evaluate.report import Section
 from kvorum.evaluate.scalability import DEFAULT_NODES_MAX, evaluate_growth
+from kvorum.local.child_processes import LocalCluster
 from kvorum.server.disk.engine_registry import default_engine
 from kvorum.testing.processes import running
 
-MEASURED: Final[dict[str, tuple[Callable[[list[str], float], Section], ...]]] = {
+MEASURED: Final[dict[str, tuple[Callable[[list[str], float, Progress], Section], ...]]] = {
     "6.1": (evaluate_day, evaluate_buffer),
     "6.4": (evaluate_coordination,),
 }
@@ -33,12 +39,13 @@ def run_experiments(
     nodes: int = DEFAULT_NODES_MAX,
     regions: int = 1,
     on_progress: Callable[[str], None] = lambda _: None,
+    on_load_progress: Progress = lambda _: None,
 ) -> Iterator[Section]:
     """Run the named experiments, and yield each result as soon as it is ready.
 
     ``effort`` scales the duration of the experiments. In the ``GROWTH`` experiment, the largest
     cluster has ``nodes`` nodes in each of ``regions`` regions, and ``on_progress`` receives
-    progress messages.
+    progress messages. ``on_load_progress`` receives those of the experiments on real nodes.
     """
     measured = [
         experiment
@@ -49,7 +56,7 @@ def run_experiments(
     if measured:
         with running(LocalCluster, NODES, default_engine()) as cluster:
             for measure in measured:
-                yield measure(cluster.addresses, effort)
+                yield measure(cluster.addresses, effort, on_load_progress)
     for name, experiments in SIMULATED.items():
         if name in names:
             for simulate in experiments:

@@ -3,13 +3,14 @@
 The load is that of ``kvorum bench``: a client sends its next request when it receives a response.
 """
 
+from collections.abc import Callable
 from math import cos, pi
 from typing import Any, Final
 
-from kvorum.cli.tools.bench import run_load
-from kvorum.cli.tools.load_generator import Histogram, Load, Measured
 from kvorum.evaluate.plot import Axis, Panel, draw, log_axis
 from kvorum.evaluate.report import MACHINE, Section, milliseconds
+from kvorum.local.load_generator import Histogram, Load, Measured
+from kvorum.local.load_processes import run_load
 from kvorum.model.tables import DEFAULT_TABLE
 
 NODES: Final = 5  # More nodes than the replication factor, so that not every node owns every key.
@@ -25,8 +26,13 @@ KEYS: Final = 500
 VALUE_BYTES: Final = 1_000
 LEAST_SECONDS: Final = 0.2
 
+# Receives a line about the running load several times a second.
+Progress = Callable[[str], None]
 
-def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
+
+def measure(
+    addresses: list[str], seconds: float, on_progress: Progress, **options: Any
+) -> Measured:
     """Run a load against the nodes. Half of the requests are reads, unless ``options`` differ."""
     settings: dict[str, Any] = {"read_share": 0.5, "durability": None, **options}
     load = Load(
@@ -41,7 +47,7 @@ def measure(addresses: list[str], seconds: float, **options: Any) -> Measured:
         seconds=max(seconds, LEAST_SECONDS),
         **settings,
     )
-    (measured,) = run_load(load)
+    (measured,) = run_load(load, on_progress)
     return measured
 
 
@@ -51,8 +57,8 @@ def _day() -> tuple[float, ...]:
     return tuple(1 - swing - swing * cos(2 * pi * (hour - 3) / HOURS) for hour in range(HOURS))
 
 
-def evaluate_day(addresses: list[str], effort: float) -> Section:
-    measured = measure(addresses, DAY_SECONDS * effort, levels=_day())
+def evaluate_day(addresses: list[str], effort: float, on_progress: Progress) -> Section:
+    measured = measure(addresses, DAY_SECONDS * effort, on_progress, levels=_day())
     gets, puts, hours = measured.gets, measured.puts, measured.levels
     measures: dict[str, list[float]] = {
         "reads, mean": [hour[0].mean for hour in hours],
@@ -87,10 +93,15 @@ def evaluate_day(addresses: list[str], effort: float) -> Section:
     )
 
 
-def evaluate_buffer(addresses: list[str], effort: float) -> Section:
+def evaluate_buffer(addresses: list[str], effort: float, on_progress: Progress) -> Section:
     latencies = {
         name: measure(
-            addresses, SECONDS * effort, read_share=0.0, durability=name, levels=(LIGHT_LOAD,)
+            addresses,
+            SECONDS * effort,
+            on_progress,
+            read_share=0.0,
+            durability=name,
+            levels=(LIGHT_LOAD,),
         ).puts
         for name in ("all", "one", "none")
     }
@@ -111,9 +122,11 @@ def evaluate_buffer(addresses: list[str], effort: float) -> Section:
     )
 
 
-def evaluate_coordination(addresses: list[str], effort: float) -> Section:
+def evaluate_coordination(addresses: list[str], effort: float, on_progress: Progress) -> Section:
     measurements = [
-        measure(addresses, SECONDS * effort, levels=(LIGHT_LOAD,), through_one=through_one)
+        measure(
+            addresses, SECONDS * effort, on_progress, levels=(LIGHT_LOAD,), through_one=through_one
+        )
         for through_one in (True, False)
     ]
     (through_any, by_clients) = [

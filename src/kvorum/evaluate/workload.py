@@ -10,9 +10,9 @@ from functools import partial
 from itertools import combinations
 from typing import Final
 
-from kvorum.cli.tools.load_generator import Histogram
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Get, Put, make_get, make_put
+from kvorum.local.load_generator import Histogram
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Distance, Plan, TablePlan

@@ -4,10 +4,11 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from kvorum.cli.node.settings import read_topology, write_atomically
+from kvorum.cli.node.settings import read_topology
 from kvorum.errors import SettingsInvalid
 from kvorum.features.rebalancing.transitions import next_member_id
 from kvorum.model.cluster.topology import Topology, encode_topology
+from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, has_data
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.identity import read_identity

@@ -10,10 +10,10 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 import kvorum
-from kvorum.cli.framework.error_handling import IN_USE, NodeFailed
-from kvorum.cli.local.scale import node_name
-from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports
 from kvorum.client.sync_client import Client
+from kvorum.errors import InUse
+from kvorum.local.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports, node_name
+from kvorum.local.node_failure import NodeFailed
 from kvorum.model.cluster.topology import DEFAULT_N, ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
 from kvorum.server.disk.engine_registry import default_engine
@@ -74,7 +74,7 @@ def running(
                     cluster.start()
                     cluster.wait_until_ready(whole=True)
                 except NodeFailed as failure:
-                    if failure.exit_code == IN_USE and attempt < ATTEMPTS:
+                    if failure.exit_code == InUse.exit_code and attempt < ATTEMPTS:
                         # Try again, because another process took one of the chosen ports before the
                         # node could bind it.
                         continue
@@ -95,7 +95,7 @@ def start_again(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> None:
         except NodeFailed as failure:
             # The node's port may be in use briefly. While the node was stopped, the kernel might
             # have assigned that port to an outgoing connection.
-            if failure.exit_code != IN_USE or attempt == ATTEMPTS:
+            if failure.exit_code != InUse.exit_code or attempt == ATTEMPTS:
                 raise
 
 

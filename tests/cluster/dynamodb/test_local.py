@@ -11,8 +11,8 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.cli.node.child_processes import free_ports
 from kvorum.errors import CommandFailed
+from kvorum.local.child_processes import free_ports
 from kvorum.testing.dynamodb import dynamodb_node
 from tests.support.fakes.dynamodb import index, table
 from tests.support.mentions import assert_mentions

@@ -17,9 +17,9 @@ import pytest
 from kvorum import Client
 from kvorum.cli.data import dynamodb_restore
 from kvorum.cli.data.dynamodb_tables import run_operation
-from kvorum.cli.node.child_processes import free_ports
 from kvorum.client.net.credentials import format_connection_url, read_ca
 from kvorum.errors import BadRequest, NotAllowed
+from kvorum.local.child_processes import free_ports
 from kvorum.server.tls.certificates import new_cluster
 from tests.support import leaks
 from tests.support.command_line import Terminal

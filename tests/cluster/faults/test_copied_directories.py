@@ -14,8 +14,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kvorum.cli.node.child_processes import free_ports
 from kvorum.client.sync_client import Client
+from kvorum.local.child_processes import free_ports
 from kvorum.model.cluster.topology import encode_topology
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import RunningCluster

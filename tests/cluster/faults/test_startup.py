@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kvorum.cli.node.child_processes import free_ports
+from kvorum.local.child_processes import free_ports
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.quorum import Durability
 from tests.support.command_line import kvorum as typed

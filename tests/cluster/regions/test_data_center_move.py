@@ -4,8 +4,8 @@ import threading
 from itertools import takewhile
 
 import kvorum
-from kvorum.cli.node.child_processes import free_ports
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import free_ports
 from kvorum.model.cluster.regions import primary_region_of
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.waiting import wait_until

@@ -2,8 +2,8 @@
 
 import json
 
-from kvorum.cli.node.child_processes import NodePorts, free_ports
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import NodePorts, free_ports
 from tests.support.command_line import CommandResult, kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import running_cluster

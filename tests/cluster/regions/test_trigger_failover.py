@@ -3,9 +3,9 @@
 import pytest
 
 import kvorum
-from kvorum.cli.node.child_processes import free_ports
 from kvorum.client.dynamodb import DynamoRequest
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import free_ports
 from kvorum.triggers import run_trigger
 from tests.support.fakes.dynamodb import table
 from tests.support.processes.cluster import running_cluster

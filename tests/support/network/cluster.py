@@ -24,7 +24,7 @@ from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.local.child_processes import LocalCluster
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
 from tests.support.network.hosts import Hosts

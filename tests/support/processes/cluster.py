@@ -18,9 +18,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.cli.framework.error_handling import NodeFailed
-from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
 from kvorum.client.sync_client import Client
+from kvorum.local.child_processes import LocalCluster, NodeProcess
+from kvorum.local.node_failure import NodeFailed
 from kvorum.model.quorum import Durability
 from kvorum.testing.processes import running, start_again
 from kvorum.wire.messages import StatusAnswer

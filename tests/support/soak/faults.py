@@ -10,9 +10,8 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from kvorum.cli.local.scale import node_name
-from kvorum.cli.node.child_processes import NodePorts
 from kvorum.client.net.addresses import Address
+from kvorum.local.child_processes import NodePorts, node_name
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from tests.cluster.test_rebalancing import wait_until_settled
 from tests.support.damage.faults import damage_a_file, read_files

@@ -20,6 +20,7 @@ from kvorum.errors import (
     SettingsInvalid,
     SiblingsError,
 )
+from kvorum.local.node_failure import NodeFailed
 from kvorum.model.cluster.topology import decode_topology
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
@@ -37,9 +38,9 @@ from tests.support.mentions import assert_mentions
         (SiblingsError((b"a", b"b"), b""), 5),
         (InUse("taken"), 6),
         (NotNow("the disk is full"), 1),
-        (error_handling.NodeFailed("node a ended", 6), 6),
-        (error_handling.NodeFailed("node a ended", 2), 2),
-        (error_handling.NodeFailed("node a ended", -9), 1),
+        (NodeFailed("node a ended", 6), 6),
+        (NodeFailed("node a ended", 2), 2),
+        (NodeFailed("node a ended", -9), 1),
     ],
 )
 def test_every_error_has_its_exit_code(error: KvorumError, code: int) -> None:

@@ -6,15 +6,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
-from kvorum.cli.framework.common_options import secure_file, utf8
+from kvorum.cli.framework.common_options import utf8
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.settings import write_atomically, write_new
+from kvorum.cli.node.settings import write_new
 from kvorum.client.net.addresses import parse_address, parse_addresses
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
+from kvorum.client.runtime.variables import secure_file
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.host_checks import advertised_host_error, is_wildcard
 from kvorum.model.cluster.topology import MEMBER_NAME
 from kvorum.model.users import AclRegister, key_of, register_error
+from kvorum.server.disk.atomic_write import write_atomically
 
 CLUSTER_FILE: Final = "cluster.pem"
 BALANCER_FILE: Final = "balancer.pem"

@@ -23,6 +23,7 @@ from kvorum.api.admin.status.rebalance_progress import (
     seconds_to_move,
     transfers_by_member,
 )
+from kvorum.base.file_errors import using
 from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import (
     kind_of,
@@ -46,7 +47,6 @@ from kvorum.cli.framework.common_options import (
     Yes,
     connect_to,
 )
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.member_argument import members_from_texts
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent, size_text
 from kvorum.client.arguments import MemberAction

@@ -2,17 +2,11 @@
 
 from typing import Annotated, NamedTuple
 
-from kvorum.cli.framework.common_options import (
-    DEFAULT_NODES,
-    Limit,
-    Nodes,
-    Rate,
-    connect_to,
-    secure_file,
-)
+from kvorum.cli.framework.common_options import DEFAULT_NODES, Limit, Nodes, Rate, connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.net.credentials import format_connection_url, read_connection_config
+from kvorum.client.runtime.variables import secure_file
 from kvorum.client.sync_client import Client
 from kvorum.client.users import LEVELS, User, UserAction, UserChanged
 from kvorum.errors import SettingsInvalid

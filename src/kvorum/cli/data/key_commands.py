@@ -22,6 +22,7 @@ from kvorum.api.admin.json_views import (
 )
 from kvorum.base.bounded_input import read_file, read_stream
 from kvorum.base.config import VALUE_BYTES_LIMIT
+from kvorum.base.file_errors import using
 from kvorum.cli.data.missing_values import fallback_caveat, no_value_error, with_sort_keys_note
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -43,7 +44,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
     utf8,
 )
-from kvorum.cli.framework.error_handling import NotFound, using
+from kvorum.cli.framework.error_handling import NotFound
 from kvorum.cli.framework.output import acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import BadParameter, MissingParameter, Verbatim
 from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE

@@ -18,10 +18,10 @@ import msgspec
 
 from kvorum.api.http.openapi_schemas import Bytes
 from kvorum.base.bounded_input import CONFIGURATION_BYTES_MAX, read_stream
+from kvorum.base.file_errors import using
 from kvorum.base.terminal_text import unescaped_bytes
 from kvorum.base.text_encoding import UTF16_MARKS, as_utf8
 from kvorum.cli.framework.common_options import RecordName
-from kvorum.cli.framework.error_handling import using
 from kvorum.client.arguments import KEY_BYTES_MAX
 from kvorum.errors import SettingsInvalid
 

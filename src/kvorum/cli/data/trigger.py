@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
 from kvorum.base.bounded_input import read_file
+from kvorum.base.file_errors import using
 from kvorum.base.text_encoding import as_utf8
 from kvorum.cli.data.trigger_process import (
     flush_each_line,
@@ -21,7 +22,7 @@ from kvorum.cli.data.trigger_process import (
     stopping_on_signals,
 )
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, TableName, connect_to
-from kvorum.cli.framework.error_handling import report, using
+from kvorum.cli.framework.error_handling import report
 from kvorum.cli.framework.output import out
 from kvorum.cli.framework.parser import UsageError
 from kvorum.cli.framework.time_arguments import Duration

@@ -1,17 +1,22 @@
 """Options that several commands share, and the function that connects to the cluster."""
 
-import os
 import re
 import warnings
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, Self
 
 from kvorum.base.overrides import override
-from kvorum.base.text_encoding import bare
 from kvorum.cli.framework.error_handling import note_cluster_reached
 from kvorum.cli.framework.output import out, quoted, typed_bytes
 from kvorum.client.net.addresses import COPY_ADVICE
 from kvorum.client.net.addresses import DEFAULT_NODES as DEFAULT_NODES
-from kvorum.client.net.credentials import SECURE_VARIABLE, is_connection_url, read_connection_config
+from kvorum.client.net.credentials import is_connection_url, read_connection_config
+from kvorum.client.runtime.variables import (
+    REGION_VARIABLE,
+    ZONE_VARIABLE,
+    region_of_client,
+    secure_file,
+    zone_of_client,
+)
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NodeTooOld, NoNodeReachable, SettingsInvalid
 from kvorum.model.quorum import DurabilityName
@@ -23,8 +28,6 @@ if TYPE_CHECKING:
     from kvorum.client.inspection_results import TableDescription
 
 NODES_VARIABLE: Final = "KVORUM_NODES"
-ZONE_VARIABLE: Final = "KVORUM_ZONE"
-REGION_VARIABLE: Final = "KVORUM_REGION"
 DEFAULT_TIMEOUT_SECONDS: Final = 10.0
 # The timeout for changes to the cluster. If too few of the nodes that vote on a change respond, the
 # error arrives only after 8 s, so the command must wait longer than that.
@@ -249,18 +252,3 @@ def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> 
     )
 
     return find_table(client, name, by_storage_name)
-
-
-def region_of_client() -> str:
-    """Return the value of ``KVORUM_REGION``, or an empty string if it is not set."""
-    return bare(os.environ.get(REGION_VARIABLE, ""))
-
-
-def zone_of_client() -> str:
-    """Return the value of ``KVORUM_ZONE``, or an empty string if it is not set."""
-    return bare(os.environ.get(ZONE_VARIABLE, ""))
-
-
-def secure_file() -> str:
-    """Return the value of ``KVORUM_SECURE``, or an empty string if it is not set."""
-    return bare(os.environ.get(SECURE_VARIABLE, ""))

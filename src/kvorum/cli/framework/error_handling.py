@@ -2,7 +2,6 @@
 
 import contextlib
 import sys
-from collections.abc import Iterator
 from typing import Final
 
 from kvorum.cli.framework.parser import UsageError
@@ -18,6 +17,7 @@ from kvorum.errors import (
     SettingsInvalid,
     SiblingsError,
 )
+from kvorum.local.node_failure import NodeFailed
 
 OK: Final = 0
 REFUSED: Final = KvorumError.exit_code
@@ -30,24 +30,6 @@ class NotFound(KvorumError):
     """The key has no value."""
 
     exit_code = 3
-
-
-class NodeFailed(KvorumError):
-    """A node of a local cluster failed to start. The message ends with the tail of its log."""
-
-    def __init__(self, message: str, exit_code: int = REFUSED) -> None:
-        """Keep the node's ``exit_code`` only if it reports a usage error or a resource in use."""
-        super().__init__(message)
-        self.exit_code = exit_code if exit_code in (USAGE, IN_USE) else REFUSED
-
-
-@contextlib.contextmanager
-def using(file: object, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
-    """Turn an ``OSError`` inside the block into ``failure``, naming the file and the reason."""
-    try:
-        yield
-    except OSError as error:
-        raise failure(f"{file}: {error.strerror}") from None
 
 
 _LABELS_BY_EXIT_CODE: Final = {

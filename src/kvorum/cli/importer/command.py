@@ -15,6 +15,7 @@ from shlex import quote
 from typing import Annotated, BinaryIO, Final
 
 from kvorum.api.admin.json_views import text_document
+from kvorum.base.file_errors import using
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -23,7 +24,6 @@ from kvorum.cli.framework.common_options import (
     connect_to,
     dynamodb_table,
 )
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out, records_text
 from kvorum.cli.importer.aws_export import AwsExport
 from kvorum.cli.importer.csv_records import Escape

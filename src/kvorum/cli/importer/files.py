@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from kvorum.cli.framework.error_handling import using
+from kvorum.base.file_errors import using
 from kvorum.cli.framework.output import out
 from kvorum.cli.importer.aws_export import MANIFEST, MARKERS, AwsExport
 from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT

@@ -23,12 +23,12 @@ from kvorum.api.admin.status.rebalance_progress import replicas_in_transit
 from kvorum.base.retry import ProgressTimeout, retry_transient
 from kvorum.cli.framework.output import BOLD, GREEN, RED, Styled, out, shown
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
-from kvorum.cli.node.child_processes import PORT_MAX, LocalCluster, port_problem
-from kvorum.cli.tools.load_generator import Histogram
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client, Table
 from kvorum.errors import CommandFailed, KvorumError
+from kvorum.local.child_processes import PORT_MAX, LocalCluster, port_problem
+from kvorum.local.load_generator import Histogram
 from kvorum.server.disk.engine_registry import default_engine
 from kvorum.wire.messages import StatusAnswer
 

@@ -12,17 +12,17 @@ from typing import Annotated, Final
 from kvorum.api.dynamodb_server.runtime import add_native_port
 from kvorum.api.emulator.behaviors import Behavior, behaviors_without
 from kvorum.api.emulator.service import EmulatorApi
+from kvorum.base.file_errors import using
 from kvorum.base.overrides import override
 from kvorum.cli.framework.common_options import directory
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
-from kvorum.cli.node.child_processes import TOPOLOGY_FILE
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.serve import ParentDescriptor, ReadyDescriptor, report_ready
-from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_atomically
+from kvorum.cli.node.settings import SettingsFile, read_address, read_config
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import SECURE_VARIABLE
 from kvorum.errors import SettingsInvalid
+from kvorum.local.child_processes import TOPOLOGY_FILE
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.topology import (
     CLUSTER_ID_BYTES,
@@ -33,6 +33,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.key_hashing import REPEATABLE_HASH_KEY
 from kvorum.model.quorum import Durability
+from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data
 from kvorum.server.disk.engine_registry import VOLATILE
 from kvorum.server.process import NodeOptions, RunningNode, Service, run_node

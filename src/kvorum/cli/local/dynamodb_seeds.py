@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.base.file_errors import using
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.framework.common_options import connect_to
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.cli.importer.command import import_records
 from kvorum.cli.local.table_files.detection import may_define_tables, read_templates

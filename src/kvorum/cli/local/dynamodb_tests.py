@@ -9,7 +9,8 @@ from threading import Lock
 from typing import Annotated, Any, Final, NamedTuple
 
 from kvorum.api.emulator.behaviors import Behavior, behaviors_named
-from kvorum.cli.framework.error_handling import REFUSED, using
+from kvorum.base.file_errors import using
+from kvorum.cli.framework.error_handling import REFUSED
 from kvorum.cli.framework.output import BOLD, RED, Styled, out
 from kvorum.cli.local.dynamodb import Parameters, SeedFolder, table_loader
 from kvorum.errors import CommandFailed, SettingsInvalid

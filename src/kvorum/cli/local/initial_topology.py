@@ -6,11 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvorum.cli.framework.error_handling import using
-from kvorum.cli.local.scale import node_name
-from kvorum.cli.node.child_processes import TOPOLOGY_FILE, local_members
+from kvorum.base.file_errors import using
 from kvorum.cli.node.settings import read_topology
 from kvorum.errors import SettingsInvalid
+from kvorum.local.child_processes import TOPOLOGY_FILE, local_members, node_name
 from kvorum.model.cluster.regions import region_from_text, region_name
 from kvorum.model.cluster.topology import (
     DEFAULT_N,

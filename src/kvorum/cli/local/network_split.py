@@ -13,11 +13,12 @@ from kvorum.base.retry import Retry
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.scale import check_running
-from kvorum.cli.node.child_processes import TOPOLOGY_FILE
-from kvorum.cli.node.settings import read_topology, write_atomically
+from kvorum.cli.node.settings import read_topology
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
+from kvorum.local.child_processes import TOPOLOGY_FILE
 from kvorum.model.cluster.regions import region_name
+from kvorum.server.disk.atomic_write import write_atomically
 
 CUT_FILE: Final = "cut"
 DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.

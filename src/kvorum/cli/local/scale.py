@@ -21,22 +21,24 @@ from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.cluster.members import have_left, moves_ahead, watch_moves
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.child_processes import (
+from kvorum.cli.node.port_checks import save_ports
+from kvorum.cli.node.settings import read_topology
+from kvorum.client.net.addresses import Address
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError
+from kvorum.local.child_processes import (
     PORT_MAX,
     TOPOLOGY_FILE,
     LocalCluster,
     NodePorts,
     NodeProcess,
     node_document,
+    node_name,
     port_problem,
 )
-from kvorum.cli.node.port_checks import save_ports
-from kvorum.cli.node.settings import read_topology, write_atomically
-from kvorum.client.net.addresses import Address
-from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Member, Topology
+from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.filesystem import DiskFolder
 
 REQUEST_FILE: Final = "scale.json"
@@ -78,11 +80,6 @@ def check_running(data: Path) -> None:
             f"no cluster is running in {data}. Start it with `kvorum up` and run this command in "
             "another terminal, or select another folder with --data"
         )
-
-
-def node_name(index: int) -> str:
-    """Return the name of the node with this index: a to z, then n27, n28 and so on."""
-    return chr(ord("a") + index) if index < 26 else f"n{index + 1}"
 
 
 # The requesting side, which runs in ``kvorum up --scale``.

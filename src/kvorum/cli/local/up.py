@@ -15,16 +15,16 @@ from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology, 
 from kvorum.cli.local.network_split import cut_regions, reset_cut_file
 from kvorum.cli.local.scale import Scaling, is_running
 from kvorum.cli.local.scale import scale as scale_cluster
-from kvorum.cli.node.child_processes import (
+from kvorum.cli.node.port_checks import check_native_ports, further_ports, save_ports
+from kvorum.cli.node.settings import DEFAULT_PORTS, SettingsFile, read_config
+from kvorum.errors import CommandFailed, InUse
+from kvorum.local.child_processes import (
     LocalCluster,
     NodeProcess,
     StopSignals,
     local_members,
     node_document,
 )
-from kvorum.cli.node.port_checks import check_native_ports, further_ports, save_ports
-from kvorum.cli.node.settings import DEFAULT_PORTS, SettingsFile, read_config
-from kvorum.errors import CommandFailed, InUse
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS, REGIONS_FORMAT, needed_format
 from kvorum.server.disk.filesystem import DiskFolder

@@ -24,7 +24,7 @@ from kvorum.base.backoff import Backoff
 from kvorum.base.retry import retry_transient
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.settings import read_address, read_topology, write_atomically
+from kvorum.cli.node.settings import read_address, read_topology
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import read_connection_config
@@ -48,6 +48,7 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.model.placement.report import uneven_zones_warning
+from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import (
     STORE_FOLDER,
     TOPOLOGY_FILE,

@@ -13,11 +13,11 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvorum.cli.node.child_processes import PORT_MAX
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts, hosts_overlap
 from kvorum.cli.node.settings import DEFAULT_PORTS
 from kvorum.client.net.addresses import Address
 from kvorum.errors import SettingsInvalid
+from kvorum.local.child_processes import PORT_MAX
 from kvorum.model.cluster.lost_regions import is_active, is_newer
 from kvorum.model.cluster.machines import machines_of
 from kvorum.model.cluster.node_names import number_of, numbered_name

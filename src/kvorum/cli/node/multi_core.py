@@ -24,9 +24,9 @@ from kvorum.base.backoff import Backoff
 from kvorum.base.build_info import started_by
 from kvorum.base.operating_system import lock_file
 from kvorum.cli.framework.error_handling import IN_USE, OK, USAGE
-from kvorum.cli.node.child_processes import StopSignals
 from kvorum.cli.node.machine_plan import MachineOptions, MachinePlan, plan_machine
 from kvorum.errors import InUse, SettingsInvalid
+from kvorum.local.child_processes import StopSignals
 from kvorum.server.disk.filesystem import make_folder
 from kvorum.server.logging_setup import RedirectedStderr, configure_logs
 from kvorum.server.process import EXIT_LEFT

@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.child_processes import NodePorts, NodeProcess, port_problem
-from kvorum.cli.node.settings import write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.errors import InUse, SettingsInvalid
+from kvorum.local.child_processes import NodePorts, NodeProcess, port_problem
 from kvorum.model.cluster.topology import Member
+from kvorum.server.disk.atomic_write import write_atomically
 
 ANY_HOST: Final = ("0.0.0.0", "::")
 HTTP_PORT_OFFSET: Final = 80  # The default offset of a node's HTTP port from its native port.

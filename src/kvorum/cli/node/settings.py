@@ -6,7 +6,6 @@ variable, the setting and the reason.
 """
 
 import os
-import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from difflib import get_close_matches
@@ -17,14 +16,13 @@ import msgspec
 
 from kvorum.base.bounded_input import read_file
 from kvorum.base.config import MEANINGS, NodeConfig, check_config
-from kvorum.base.operating_system import change_owner, sync_directory, sync_file
+from kvorum.base.file_errors import using
+from kvorum.base.operating_system import sync_file
 from kvorum.base.text_encoding import as_utf8, bare
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.client.net.addresses import DEFAULT_PORT, Address, parse_address
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import Topology, TopologyInvalid, decode_topology
-from kvorum.server.disk.filesystem import make_folder
 
 SettingsFile = Annotated[
     Path | None,
@@ -144,29 +142,6 @@ def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
         with suppress(msgspec.ValidationError):
             hint = f"; write {key} = {msgspec.convert(setting, int, strict=False)}"
         raise SettingsInvalid(f"{where}: expected an integer, got {setting!r}{hint}") from None
-
-
-def write_atomically(file: Path, data: bytes) -> None:
-    """Replace a file atomically and durably. Only its owner can read a new file.
-
-    A replaced file keeps its owner and its group's access, so that a service can still read a file
-    that root has updated.
-    """
-    make_folder(str(file.parent))
-    draft = file.with_name(f"{file.name}.new")
-    draft.unlink(missing_ok=True)
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-        # The file may be new, and only root can give a file to another user.
-        with suppress(FileNotFoundError, PermissionError):
-            old = file.stat()
-            change_owner(stream.fileno(), old.st_uid, old.st_gid)
-            if not old.st_mode & stat.S_IROTH:
-                draft.chmod(0o600 | old.st_mode & stat.S_IRGRP)
-        stream.write(data)
-        stream.flush()
-        sync_file(stream.fileno())
-    draft.replace(file)
-    sync_directory(file.parent)
 
 
 def write_new(

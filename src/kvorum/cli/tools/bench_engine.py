@@ -5,8 +5,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Annotated, Final
 
+from kvorum.base.file_errors import using
 from kvorum.cli.framework.common_options import directory
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import SettingsFile, read_config
 from kvorum.errors import CommandFailed

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from kvorum import __version__
+from kvorum.base.file_errors import using
 from kvorum.base.operating_system import usable_cores
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import BOLD, Styled, out
 from kvorum.errors import CommandFailed
 
@@ -62,7 +62,8 @@ def evaluate(
     if (only is None or GROWTH in only) and (warning := cost_warning(nodes * regions)):
         out.note(warning)
     sections = []
-    for section in run_experiments(only or NAMES, seed, effort, nodes, regions, out.note):
+    names = only or NAMES
+    for section in run_experiments(names, seed, effort, nodes, regions, out.note, out.progress):
         sections.append(section)
         title = f"{section.number} {section.title}".lstrip()
         out.line(Styled(f"{title} ({section.origin})", BOLD))

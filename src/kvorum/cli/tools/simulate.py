@@ -8,10 +8,10 @@ from typing import Annotated, Any
 
 from kvorum.base.bounded_input import read_file
 from kvorum.base.fault_points import POINTS
+from kvorum.base.file_errors import using
 from kvorum.base.operating_system import usable_cores
 from kvorum.base.text_encoding import as_utf8
 from kvorum.base.thresholds import THRESHOLDS
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.simulator.exemptions import Exemption

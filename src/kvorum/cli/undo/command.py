@@ -19,6 +19,7 @@ from kvorum.backup.undo.later_writes import LaterWrites, wait_for_log
 from kvorum.backup.undo.period import surrounding_points
 from kvorum.backup.undo.plan import Plan, Selection
 from kvorum.backup.undo.reverter import Outcome, Reverter, TableUndo
+from kvorum.base.file_errors import using
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_output import note_oldest_expiry
 from kvorum.cli.framework.common_options import (
@@ -29,7 +30,6 @@ from kvorum.cli.framework.common_options import (
     directory,
     utf8,
 )
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out, records_text, require_consent, typed_bytes
 from kvorum.cli.framework.time_arguments import Moment, local_text
 from kvorum.cli.undo.report import Report

@@ -13,9 +13,9 @@ import pytest
 from kvorum.cli.local.initial_topology import local_topology
 from kvorum.cli.local.scale import ScaleRequest
 from kvorum.cli.local.up import report_dead_node
-from kvorum.cli.node.child_processes import TOPOLOGY_FILE, LocalCluster, NodePorts, NodeProcess
 from kvorum.cli.node.port_checks import default_ports, further_ports, save_ports
 from kvorum.errors import SettingsInvalid
+from kvorum.local.child_processes import TOPOLOGY_FILE, LocalCluster, NodePorts, NodeProcess
 from tests.support.command_line import kvorum
 from tests.support.members import some_topology
 from tests.support.mentions import assert_mentions

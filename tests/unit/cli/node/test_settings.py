@@ -9,9 +9,10 @@ import pytest
 from kvorum.base.config import MEANINGS, NodeConfig
 from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.main import run
-from kvorum.cli.node.settings import read_config, read_topology, write_atomically
+from kvorum.cli.node.settings import read_config, read_topology
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, encode_topology, make_topology
+from kvorum.server.disk.atomic_write import write_atomically
 from tests.support.fakes.fake_node import FakeNode
 from tests.support.mentions import assert_mentions
 from tests.support.requirements import requires

@@ -10,9 +10,9 @@ from typing import cast
 import pytest
 from structlog.testing import capture_logs
 
-from kvorum.cli.node.child_processes import free_ports, port_problem
 from kvorum.client.net.addresses import Address
 from kvorum.errors import InUse, NotNow, SettingsInvalid
+from kvorum.local.child_processes import free_ports, port_problem
 from kvorum.model.cluster.topology import Member
 from kvorum.server.net.listen import check_reachable, listen, stop_listening
 from tests.support.requirements import requires

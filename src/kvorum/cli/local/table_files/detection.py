@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from kvorum.cli.framework.error_handling import using
+from kvorum.base.file_errors import using
 from kvorum.cli.local.table_files.cloudformation import TABLE_TYPES, template_tables
 from kvorum.cli.local.table_files.documents import Seed, read_document
 from kvorum.cli.local.table_files.intrinsics import Template

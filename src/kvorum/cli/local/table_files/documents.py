@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import yaml
 
+from kvorum.base.file_errors import using
 from kvorum.base.overrides import override
-from kvorum.cli.framework.error_handling import using
 from kvorum.cli.importer.readers import lines_of
 from kvorum.errors import CommandFailed
 

@@ -11,8 +11,8 @@ from typing import Any, NoReturn, cast
 
 import pytest
 
-from kvorum.cli.tools.load_generator import Histogram, Load, LoadGenerator, generate, key_chooser
 from kvorum.errors import QuorumNotMet
+from kvorum.local.load_generator import Histogram, Load, LoadGenerator, generate, key_chooser
 
 LOAD = Load(["a:1"], "t", 4, 10, 0.5, "uniform", 1, 1, 1, 1.0, "quorum")
 

@@ -22,8 +22,8 @@ from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple
 
 from kvorum.base.operating_system import accept_interrupts, new_event_loop
-from kvorum.cli.framework.common_options import region_of_client, secure_file, zone_of_client
 from kvorum.client.async_client import AsyncClient, AsyncTable
+from kvorum.client.runtime.variables import region_of_client, secure_file, zone_of_client
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import DurabilityName
 

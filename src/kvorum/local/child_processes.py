@@ -25,15 +25,16 @@ from msgspec.structs import asdict
 
 from kvorum.api.admin.json_views import text_document
 from kvorum.base.build_info import started_by
+from kvorum.base.file_errors import using
 from kvorum.base.operating_system import bind_server_socket, require_posix
 from kvorum.base.retry import ProgressTimeout, work_done
-from kvorum.cli.framework.error_handling import NodeFailed, using
-from kvorum.cli.node.settings import write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
+from kvorum.local.node_failure import NodeFailed
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
+from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data, holder_of
 from kvorum.server.signals import Terminal
 
@@ -487,6 +488,11 @@ class StopSignals:
             self._hung_up = True
         if self.number:
             raise KeyboardInterrupt
+
+
+def node_name(index: int) -> str:
+    """Return the name of the node with this index: a to z, then n27, n28 and so on."""
+    return chr(ord("a") + index) if index < 26 else f"n{index + 1}"
 
 
 def local_members(topology: Topology, folder: Path) -> list[Member]:
