@@ -5,8 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from scripts.changed_tests import TESTS_OF, changed_files, find_near
+import kvorum
+from kvorum import triggers
+from kvorum.cli.framework import registry
+from scripts import changed_tests, reference
+from scripts.changed_tests import TESTS_OF, changed_files, find_near, pytest_arguments
 from scripts.quick_selection import COMPLETE, KINDS, ONE_IN, select
+from tests.support.api_model.parameters import CLASSES, DATA_PANELS, methods_of
 
 TESTS = Path(__file__).parents[1]
 FILES = {
@@ -54,6 +59,47 @@ def test_tests_near_a_file(changed, expected, tmp_path, monkeypatch):
         Path(name).write_text(text)
     found = sorted(test.stem.removeprefix("test_") for test in find_near(Path(changed)))
     assert found == expected.split()
+
+
+def test_parameter_checks_name_existing_sources_and_tests():
+    tests = {changed_tests.PAGE_IS_CURRENT.relative_to("tests").as_posix()}
+    for source, checks in changed_tests.PARAMETER_CHECKS.items():
+        assert (TESTS.parent / changed_tests.SOURCES / source).exists(), source
+        tests.update(checks)
+    for test in tests:
+        file, name = test.split("::")
+        assert f"def {name}(" in (TESTS / file).read_text(encoding="utf-8"), test
+
+
+def test_each_module_with_public_parameters_selects_their_check(tmp_path, monkeypatch):
+    words = {"undo", *(name for panel in DATA_PANELS for name in registry.COMMANDS[panel])}
+    commands = [
+        entry.load()
+        for name, entry in registry.NAMES.items()
+        if isinstance(entry, registry.Command) and name.split()[0] in words
+    ]
+    calls = [method for name in CLASSES for _, method in methods_of(getattr(kvorum, name))]
+    calls += [getattr(triggers, name) for name in triggers.__all__]
+    monkeypatch.chdir(tmp_path)  # There are no other tests to search here.
+    for functions, checks in (
+        (commands, changed_tests.COMMAND_PARAMETERS),
+        (calls, changed_tests.PYTHON_PARAMETERS),
+    ):
+        for module in {function.__module__ for function in functions}:
+            near = find_near(Path("src", *module.split(".")).with_suffix(".py"))
+            assert near == {Path("tests", check) for check in checks}, module
+
+
+def test_generated_page_selects_only_the_test_that_it_is_current(monkeypatch):
+    monkeypatch.chdir(TESTS.parent)
+    for name in reference.pages():
+        assert find_near(Path("docs/reference", name)) == {changed_tests.PAGE_IS_CURRENT}
+    assert find_near(Path("docs/reference/storage.md")) == set(Path("tests/docs").glob("test_*.py"))
+
+
+def test_single_test_is_left_out_if_its_whole_file_is_selected():
+    tests = map(Path, ["a.py::test_one", "a.py", "b.py::test_two"])
+    assert pytest_arguments(tests) == ["a.py", "b.py::test_two"]
 
 
 def test_changes_include_committed_edited_and_new_files(tmp_path, monkeypatch):
