@@ -31,6 +31,8 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0  # The tests take earlier releases from the history.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
         if: matrix.stages == 'kubernetes'
@@ -51,6 +53,8 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0  # The tests take earlier releases from the history.
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}

@@ -16,8 +16,8 @@ import pytest
 from botocore.config import Config
 
 import kvorum
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import EARLIER_SUPPORTED
+from tests.compatibility.sources import extract_source
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.runbooks import (
@@ -116,7 +116,7 @@ def upgraded_nodes(site: Site) -> set[str]:
 @pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Path) -> None:
     """The writes must be in the tables, in a continuous backup, and in a paused stream."""
-    extract(release / "source.tar.xz", tmp_path / "old")
+    extract_source(release, tmp_path / "old")
     # Several builds share this version, so give the old one a version of its own.
     module = tmp_path / "old" / "kvorum" / "__init__.py"
     module.write_text(module.read_text().replace(f'"{release.name}"', f'"{release.name}+old"'))
@@ -181,7 +181,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
 
 def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
     """Follows the procedure in ``deploy/early-builds.md``."""
-    extract(RELEASES / "0.1.0.dev0+0199deb" / "source.tar.xz", tmp_path / "old")
+    extract_source(RELEASES / "0.1.0.dev0+0199deb", tmp_path / "old")
     with Site(tmp_path) as site:
         site.install("old", tmp_path / "old")
         site.install(NEW_VERSION)

@@ -19,8 +19,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import kvorum
 from kvorum.server.tls.node_identity import CLIENT_CHECK_SECONDS
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import release_named
+from tests.compatibility.sources import extract_source
 from tests.support.processes.bystanders import Bystanders
 from tests.support.processes.runbooks import (
     EU,
@@ -208,7 +208,7 @@ def is_logged(site: Site, *words: str) -> bool:
 def test_cluster_of_0_4_0_is_upgraded_during_a_rotation_and_its_clients_keep_working(
     tmp_path: Path,
 ) -> None:
-    extract(release_named("0.4.0") / "source.tar.xz", tmp_path / "old")
+    extract_source(release_named("0.4.0"), tmp_path / "old")
     old = "/opt/kvorum-old/bin/kvorum"
 
     def check_clients(programs: Iterable[str] = (old, "/opt/kvorum-new/bin/kvorum")) -> None:

@@ -22,7 +22,7 @@ import pytest
 import kvorum
 from kvorum.cli import main
 from kvorum.client.net.credentials import blocks_in, pem_of, read_connection_config
-from tests.compatibility.make import extract
+from tests.compatibility.sources import extract_source
 from tests.support.mentions import assert_mentions
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import RunningCluster, running_cluster
@@ -198,7 +198,7 @@ def test_clients_keep_working_while_tls_is_enabled_then_rotated_then_disabled(
 ) -> None:
     if not ROUNDS:
         break_nodes(monkeypatch, tmp_path, "poll_certificate_often")
-    extract(RELEASE / "source.tar.xz", tmp_path / "release")
+    extract_source(RELEASE, tmp_path / "release")
 
     def prepare(cluster: RunningCluster) -> None:
         Operator(cluster, capsys).begin()

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import SUPPORTED, UNSUPPORTED
+from tests.compatibility.sources import extract_source
 
 
 # pytest groups tests by the index of their parameter. The supported releases come first, so that
@@ -26,7 +26,7 @@ def source_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Path], Path
     @cache
     def extracted(release: Path) -> Path:
         folder = tmp_path_factory.mktemp("source")
-        extract(release / "source.tar.xz", folder)
+        extract_source(release, folder)
         return folder
 
     return extracted

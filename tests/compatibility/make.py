@@ -5,8 +5,7 @@ Run it once per release, with the directory that contains the release's compiled
     PYTHONPATH=BUILD python -m tests.compatibility.make tests/compatibility/releases/VERSION
 
 ``interface.json`` lists the public interface, and ``settings.toml`` has every setting with its
-default. ``source.tar.xz`` contains the code without the compiled libraries, so that old clients and
-nodes can run beside current ones on any platform.
+default. The release's code is not stored, because ``sources.py`` takes it from Git.
 
 ``data.tar.xz`` contains the topology and the data directories of two nodes: ``a`` after a clean
 stop, and ``b`` after SIGKILL. ``expected.json`` lists the records and their contexts. The
@@ -186,17 +185,14 @@ def pack(root: Path, paths: list[Path]) -> bytes:
 
 
 def extract(archive: Path, folder: Path) -> None:
-    """Extract an archive that ``pack`` has created."""
+    """Extract an archive that ``pack`` or Git has created."""
     with tarfile.open(archive) as opened:
         # Python 3.11.2, as shipped with Debian 12, has no extraction filters.
         opened.extraction_filter = getattr(tarfile, "data_filter", None)
         opened.extractall(folder)
 
 
-def _without_origin(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    omitted = ("__pycache__", "kvorum/_compiled", "kvorum/simulator", "cities.jsonl.gz")
-    if member.name.endswith(omitted):
-        return None  # Nodes and clients do not need these files.
+def _without_origin(member: tarfile.TarInfo) -> tarfile.TarInfo:
     member.uid = member.gid = member.mtime = 0
     member.uname = member.gname = ""
     return member
@@ -213,7 +209,6 @@ def main(target: Path) -> int:
     if (target / "interface.json").exists():
         sys.stdout.write(f"{target} is kept already, and is not made again\n")
         return 1
-    source = Path(kvorum.__file__).parent
     fields = msgspec.structs.fields(NodeConfig)
     settings = (f"{one.name} = {json.dumps(one.default)}\n" for one in fields)
     with TemporaryDirectory() as folder:
@@ -226,7 +221,6 @@ def main(target: Path) -> int:
     files = {
         "interface.json": interface.encode(interface.offered()).encode(),
         "settings.toml": "".join(settings).encode(),
-        "source.tar.xz": pack(source.parent, [source]),
         "data.tar.xz": data,
         "expected.json": f"[{rows}]\n".encode(),
         "features.tar.xz": features_archive,

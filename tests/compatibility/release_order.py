@@ -17,20 +17,23 @@ from pathlib import Path
 
 from kvorum import __version__
 
-# Oldest first. The names cannot be sorted, because some differ only in a commit hash.
-NAMES = (
-    "0.1.0.dev0",
-    "0.1.0.dev0+0199deb",
-    "0.2.0.dev0+b936c2a",
-    "0.2.0.dev0+4a426a3",
-    "0.2.0.dev0+4d77673",
-    "0.2.0",
-    "0.3.0",
-    "0.4.0",
-    "0.5.0",
-    "0.6.0",
-    "0.7.0",
-)
+# For each release, the commit whose code wrote its sample. The tests take the release's code from
+# that commit. The oldest comes first. The names cannot be sorted, because some differ only in a
+# hash.
+COMMITS = {
+    "0.1.0.dev0": "5079efa092e3b3a0a7cab94789422695b3dc78b4",
+    "0.1.0.dev0+0199deb": "0199deb844d427d03c767b77f31695257c789cda",
+    "0.2.0.dev0+b936c2a": "b936c2aa50f74c2e4eb1fe23685956823014b88f",
+    "0.2.0.dev0+4a426a3": "4a426a38f8331a4afacc3f4c7ce8c1caa0c30f13",
+    "0.2.0.dev0+4d77673": "4d776733f9a1ff939cb2f50787f723367b7e1a1b",
+    "0.2.0": "2fed12bfdf11a2d9bfb106b64507c7c5a62577f7",
+    "0.3.0": "8f32e558247b937af790b369f849cfa748f749c9",
+    "0.4.0": "1149973abec91df3f7c4f496f81ff031d015d60e",
+    "0.5.0": "3f3b308e8f76677c225077318895945da731879a",
+    "0.6.0": "130550c96b2ab351c272d0e51bd803647d28ad4f",
+    "0.7.0": "e555b3d6010b53c5131c73a1c69a1540cdd3b544",
+}
+NAMES = tuple(COMMITS)
 # The first release that stores a summary of the records with each flush.
 FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
 # The first release that opens the table layout. A rollback to an earlier one needs the ring layout.

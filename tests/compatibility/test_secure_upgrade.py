@@ -9,13 +9,12 @@ import pytest
 import kvorum
 from kvorum.client.net.credentials import pem_of
 from kvorum.server.tls.certificates import new_cluster, read_trust
-from tests.compatibility.make import extract
+from tests.compatibility.release_order import release_named
+from tests.compatibility.sources import extract_source
 from tests.support import command_line
 from tests.support.company_ca import replace_file, write_certificate
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.waiting import wait_for
-
-SOURCE = Path(__file__).parent / "releases" / "0.2.0" / "source.tar.xz"
 
 
 @pytest.mark.long
@@ -24,7 +23,7 @@ SOURCE = Path(__file__).parent / "releases" / "0.2.0" / "source.tar.xz"
 def test_upgraded_cluster_drops_a_node_that_misses_a_rotation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_external: bool
 ) -> None:
-    extract(SOURCE, tmp_path / "old")
+    extract_source(release_named("0.2.0"), tmp_path / "old")
     assert (tmp_path / "old" / "kvorum").is_dir()
     as_old = ["env", f"PYTHONPATH={tmp_path / 'old'}"]
     company, file = new_cluster(), tmp_path / "cluster.pem"

@@ -25,8 +25,8 @@ from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from scripts import compiled
 from tests.compatibility.features import ANY_LOGIN, read_stream
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import EARLIER_SUPPORTED
+from tests.compatibility.sources import extract_source
 from tests.support import command_line
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
@@ -239,7 +239,7 @@ def test_cluster_of_both_builds_serves_every_kind_of_request(unsent, tmp_path):
 
 @pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_scans_work_on_every_node_during_a_rolling_upgrade(release, tmp_path):
-    extract(release / "source.tar.xz", tmp_path)
+    extract_source(release, tmp_path)
     builds = dict.fromkeys("abcd", tmp_path)
     with cluster_of(builds) as cluster:
         write_dynamodb(cluster.processes["a"], "items")

@@ -20,8 +20,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import PREVIOUS, release_named
+from tests.compatibility.sources import extract_source
 from tests.support.network.machine_load import TABLES, WRONG_VALUE
 from tests.support.network.machines import OPERATOR, Servers, empty_servers
 from tests.support.processes.runbooks import commands_in, sections_of, steps_in
@@ -169,7 +169,7 @@ def test_setup_procedure_gives_a_secure_cluster_that_survives_its_first_machine(
 def found_with_release(servers: Servers, source: Path) -> None:
     """Start a release with a topology of 0.4.0, in which replicas share machines."""
     founder = servers.folder / "founder"
-    extract(release_named("0.4.0") / "source.tar.xz", founder)
+    extract_source(release_named("0.4.0"), founder)
     servers.releases = dict.fromkeys(FIRST_THREE, source) | {OPERATOR: founder}
     nodes = [
         f"--node {name}-{core + 1}=10.0.0.{name[1]}:{7401 + core}"
@@ -192,7 +192,7 @@ def found_with_release(servers: Servers, source: Path) -> None:
 def test_machines_are_upgraded_rebooted_replaced_added_and_removed_without_loss(tmp_path) -> None:
     release = Path(os.environ.get("KVORUM_TEST_DRILL_RELEASE") or tmp_path / "release")
     if not release.exists():
-        extract(PREVIOUS / "source.tar.xz", release)
+        extract_source(PREVIOUS, release)
     with empty_servers(tmp_path, CORES) as servers:
         found_with_release(servers, release)
         with under_load(servers) as drill:

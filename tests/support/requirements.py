@@ -20,6 +20,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.compatibility.release_order import COMMITS
+
 REASON_PREFIX = "requires "
 HAPROXY = shutil.which("haproxy") or "/usr/sbin/haproxy"
 NEWEST_HAPROXY = os.environ.get("KVORUM_TEST_NEWEST_HAPROXY", "/opt/kvorum-haproxy") + "/haproxy"
@@ -120,6 +122,14 @@ def _check_uwsgi() -> str:
     return "" if is_same else f"its plugin is for Python {version}, not for this one"
 
 
+def _check_history() -> str:
+    """Check that Git has the code of all earlier releases."""
+    trees = (f"{commit}:src" for commit in COMMITS.values())
+    problem = _try("git", "-C", str(Path(__file__).parents[2]), "rev-parse", *trees)
+    advice = "use a full Git clone, or run `git fetch --unshallow` in a shallow one"
+    return problem and f"cannot read earlier releases ({problem}); {advice}"
+
+
 def _runs(*commands: str) -> Check:
     """Return a check that runs the commands in order, and stops at the first failure."""
     return lambda: next(filter(None, (_try(*command.split()) for command in commands)), "")
@@ -129,6 +139,7 @@ CHECKS: dict[str, Check] = {
     "linux": lambda: "" if sys.platform == "linux" else "this system is not Linux",
     "glibc": lambda: "" if platform.libc_ver()[0] == "glibc" else "the C library is not glibc",
     "root": lambda: "" if os.geteuid() == 0 else "the tests do not run as root",
+    "history": _check_history,
     "namespaces": _runs("unshare --net ip link set lo up"),
     "packet-filter": _runs("iptables --version", "nsenter --version"),
     "tmpfs-mounts": _check_tmpfs_mounts,

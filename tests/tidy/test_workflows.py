@@ -23,3 +23,10 @@ def test_parallel_jobs_run_every_stage_once():
     job = yaml.safe_load((WORKFLOWS / "test.yml").read_text())["jobs"]["complete"]
     named = " ".join(job["strategy"]["matrix"]["stages"]).split()
     assert sorted(named) == sorted(stage.name for stage in STAGES)
+
+
+def test_jobs_that_test_earlier_releases_fetch_the_history():
+    jobs = yaml.safe_load((WORKFLOWS / "test.yml").read_text())["jobs"]
+    for name in ("complete", "posix"):
+        (checkout,) = [one for one in jobs[name]["steps"] if "checkout@" in one.get("uses", "")]
+        assert checkout["with"]["fetch-depth"] == 0, name

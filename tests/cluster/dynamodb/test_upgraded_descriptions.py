@@ -9,8 +9,8 @@ import boto3
 import pytest
 
 from tests.compatibility.features import ANY_LOGIN
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import EARLIER_SUPPORTED
+from tests.compatibility.sources import extract_source
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.processes.cluster import running_cluster
 
@@ -26,7 +26,7 @@ def call(node, operation, **request):
 
 @pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_indexes_are_complete_during_a_rolling_upgrade_and_the_way_back(release, tmp_path):
-    extract(release / "source.tar.xz", tmp_path)
+    extract_source(release, tmp_path)
     old, written, indexes = set("abc"), [], []
 
     def start_release(name, start, *arguments):

@@ -10,8 +10,8 @@ import pytest
 
 import kvorum
 from tests.compatibility.features import ANY_LOGIN
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import EARLIER_SUPPORTED
+from tests.compatibility.sources import extract_source
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
 
@@ -82,7 +82,7 @@ def check_native_range(node, key):
 
 @pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_reads_are_correct_on_every_node_during_a_rolling_upgrade(release, tmp_path):
-    extract(release / "source.tar.xz", tmp_path)
+    extract_source(release, tmp_path)
     old = set("abc")
 
     def start_release(name, start, *arguments):

@@ -10,8 +10,8 @@ import boto3
 import pytest
 
 from tests.compatibility.features import ANY_LOGIN
-from tests.compatibility.make import extract
 from tests.compatibility.release_order import release_named
+from tests.compatibility.sources import extract_source
 from tests.support.fakes.dynamodb import refused, table
 from tests.support.fakes.vectors import NAME, found, item, search_request, vector_index
 from tests.support.mentions import assert_mentions
@@ -87,7 +87,7 @@ def test_cluster_without_numpy_says_what_to_install(tmp_path):
 
 
 def test_vector_index_is_refused_while_a_member_runs_an_earlier_release(tmp_path):
-    extract(release_named("0.5.0") / "source.tar.xz", tmp_path)  # The last without vector search.
+    extract_source(release_named("0.5.0"), tmp_path)  # The last without vector search.
     with (
         running_cluster(
             2, partitions=4, dynamodb=True, prepare=with_path(tmp_path, "b")

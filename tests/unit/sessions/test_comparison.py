@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.make import extract
+from tests.compatibility.release_order import release_named
+from tests.compatibility.sources import extract_source
 from tests.support.seeds import FIRST_FIXED_SEED, first_seed
 from tests.support.session_comparison.verdict import Reason
 
@@ -38,7 +39,7 @@ FAULTS = {
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
     folder = tmp_path_factory.mktemp("source")
-    extract(ROOT / "tests/compatibility/releases/0.6.0/source.tar.xz", folder)
+    extract_source(release_named("0.6.0"), folder)
     backends = tmp_path_factory.mktemp("backends")
     for name in ("sessions", "overrides.py"):  # The backends import the latter from its old path.
         (folder / "kvorum" / name).rename(backends / name)

@@ -1,0 +1,21 @@
+"""Takes the code of an earlier release from Git, so that its clients and nodes can run."""
+
+import subprocess
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.compatibility.make import extract
+from tests.compatibility.release_order import COMMITS
+from tests.support.requirements import require
+
+ROOT = Path(__file__).parents[2]
+
+
+def extract_source(release: Path, folder: Path) -> None:
+    """Put a release's package into ``folder``. The running test thereby requires the history."""
+    require("history")
+    with TemporaryDirectory() as scratch:
+        archive = Path(scratch, "source.tar")
+        tree = f"{COMMITS[release.name]}:src"
+        subprocess.run(["git", "archive", "--output", archive, tree], cwd=ROOT, check=True)
+        extract(archive, folder)
