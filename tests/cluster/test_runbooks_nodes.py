@@ -187,3 +187,25 @@ def test_record_that_was_set_aside_is_restored_and_reaches_scheduled_backup(site
     site.run("kvorum restore /backup --table carts --as restored")
     assert carts("restored") == {b"alice": b"book"}
     bystanders.check()
+
+
+def test_survivors_of_a_power_loss_are_backed_up_and_continue_alone(site: Site) -> None:
+    site.create_cluster(three_nodes("abc", 0))
+    site.run(WAIT_UNTIL_HEALTHY)
+    write_keys(site)
+    site.kill(*"abc")
+    site.start(*"ab")
+
+    def is_catching_up() -> bool:
+        with site.connect(A) as client:
+            return any(client.status(name).partitions_behind for name in "ab")
+
+    assert is_catching_up()
+    confirmed = {"--lost": "--lost --yes"}
+    site.follow("failures.md", "A machine does not return after a power loss", confirmed)
+    wait_until(lambda: not is_catching_up(), "a and b are still catching up", TIMEOUT_SECONDS)
+
+    for name in TABLES:
+        site.run(f"kvorum restore /backup --table {name} --as {name}-old")
+        restored = site.run(f"kvorum keys --table {name}-old").splitlines()
+        assert sorted(restored) == sorted(KEYS)
