@@ -4,6 +4,8 @@ Three nodes of each commit run at the same time, with the dependencies of the cu
 The load alternates between them every half second. The speed of a shared machine changes within
 seconds, but such changes affect both commits, so the median of many ratios is stable. By default,
 the check fails if any load has become more than 10% more expensive.
+
+The nodes, the loads and the words for ``--only`` are those of ``macro``.
 """
 
 import os

@@ -1,8 +1,8 @@
 """Measure nodes whose files far exceed their memory, and compare with a tenth of the data.
 
-Nearly all records are written directly into the files of three stopped nodes. These then start with
-a cold page cache, each in a control group that limits its memory, including the page cache. Each
-step runs once, at each size:
+Nearly all records are written directly into the files of three stopped nodes, because loading them
+through the API would take much longer. The nodes then start with a cold page cache, each in a
+control group that limits its memory, including the page cache. Each step runs once, at each size:
 
   small table  lists 5,000 records of another table, whose keys are spread over the ring
   get          reads 5,000 random records

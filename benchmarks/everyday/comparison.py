@@ -2,6 +2,11 @@
 
 The simulator's stored costs (``tests/costs``) cannot see imports, threads, CPU time or the page
 cache. Here real nodes, commands and clients of each build do the same everyday work.
+
+About thirty steps are timed on nodes with 100,000 flushed records: starts, commands, requests at a
+low rate, DynamoDB calls, moves beside working clients, and ``kvorum demo`` in pure Python. CPU time
+includes nodes, commands and clients. The check fails if a step needs over 1.5 times the wall time
+or CPU time and 0.1 s more, or if more requests fail.
 """
 
 import json

@@ -1,6 +1,28 @@
 """Compare bulk work on small nodes, on large nodes and in Redis.
 
-``benchmarks/README.md`` explains what each step measures.
+Each step runs once, and its figure is elapsed time:
+
+load      One client writes all records with ``put_many``, 1,000 per call.
+recovery  A node is killed with ``kill -9`` after the load. The time runs from its start until it
+          counts for reads in all partitions.
+export    ``kvorum export`` to a file. For Redis, a program writes the same JSON lines with
+          redis-py's SCAN and MGET, 1,000 keys per call.
+backup    ``kvorum backup`` into an empty folder. For Redis, SAVE, which writes an RDB file.
+refill    As recovery, but the node's data directory is deleted. For Redis, the full sync of an
+          empty server, from REPLICAOF until the link is up, with no delay before a diskless sync.
+reboot    A client writes 1,000 new records per second. A node is killed with ``kill -9``, and
+          started after it has missed 30,000 of them. The time runs from its start until it counts
+          for reads and has compared all partitions with its peers. The page cache is kept.
+restore   ``kvorum restore`` into a new cluster.
+
+The CPU time for each loaded record is the sum of the three nodes, until all of them have all
+records and are idle. Disk space is measured at that moment, and includes the write-ahead log.
+Private memory is the highest ``RssAnon`` of any node during any step, sampled ten times per second.
+It excludes LMDB's mapped file.
+
+The benchmark fails if a step did not move all records. After a recovery, a reboot, a refill or a
+restore, it stops a node and counts the records in its files with ``kvorum inspect``. These checks
+are not timed.
 """
 
 import os

@@ -4,6 +4,9 @@ Each build has three LMDB nodes, which are filled and flushed once. Every round 
 jobs twice: without clients, and beside 500 gets and puts a second. The commands ``backup`` and
 ``export`` compete with the nodes for the cores. They therefore run a second time with the
 scheduling policy ``SCHED_IDLE``, which leaves the delay that the nodes themselves cause.
+
+The jobs are a backup, an export, a refill, a catch-up, a join, a leave, a drop, mass expiry and a
+new index.
 """
 
 from collections import defaultdict

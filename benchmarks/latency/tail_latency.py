@@ -1,4 +1,13 @@
-"""Measure the tail latency of a steady client while the cluster is slow, busy or overloaded."""
+"""Measure the tail latency of a steady client while the cluster is slow, busy or overloaded.
+
+Latency counts from the time at which a request was scheduled. The DynamoDB client uses one healthy
+node. The durations of a refill and a join include the start of the node. A refill ends when the
+node has caught up, and a join when all its partitions have moved.
+
+The phase ``overload`` raises the rate of other clients in steps of 25%, and counts the requests
+that are served within 300 ms. The capacity is the highest such count per second. The last step
+offers twice the capacity, and the result is the share of the capacity that is still served.
+"""
 
 import json
 import os

@@ -8,7 +8,8 @@ runs during a measurement.
 
 Each client is a thread with its own connections, and makes one call at a time.
 All clients share the keys, the lock and the queue. Without redis-server and
-redis-py, only kvorum is measured.
+redis-py, only kvorum is measured. The cache has the default ``r`` and
+``durability``, so that both stores sync its writes.
 """
 
 import os

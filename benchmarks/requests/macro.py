@@ -4,6 +4,17 @@ The main result is the CPU time per operation of all three nodes, relative to th
 ratio depends far less on other load on the machine than throughput does. All clusters run at the
 same time and are loaded one after the other in each round. Ratios are computed within a round,
 because the speed of a shared machine changes between rounds. Medians are reported.
+
+The baseline, ``limit/node.c``, does the same system calls, framing, record encoding and merging as
+a kvorum node. It has no ring, timeouts, repair or write-ahead log, so it shows a lower limit for
+the cost of the protocol.
+
+The nodes share the first core, and the load generator uses the last. They use n=3, r=w=2, and
+100,000 keys of 16 bytes with values of 100 bytes. ``--only`` selects measurements by these words:
+
+1x1, 64x1, 256x1, 16x16  The number of connections, and of requests in flight on each
+put, get, mix            Puts with a context, gets, or half of each
+memory, lmdb             Nodes without a disk, or LMDB nodes on which each put waits for a sync
 """
 
 import os
