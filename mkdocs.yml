@@ -32,6 +32,7 @@ nav:
       - Known limitations: limitations.md
       - Glossary: glossary.md
       - Changelog: CHANGELOG.md
+      - Earlier releases: CHANGELOG-archive.md
   - Write an application:
       - Data modeling: data.md
       - Flask and Django: frameworks.md

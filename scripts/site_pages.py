@@ -16,6 +16,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 OUTSIDE: Final = (
     "README.md",
     "CHANGELOG.md",
+    "CHANGELOG-archive.md",
     "CONTRIBUTING.md",
     "SECURITY.md",
     "benchmarks/README.md",

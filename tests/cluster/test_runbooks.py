@@ -189,7 +189,7 @@ def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
         # That release has no `status --check`, and refuses these commands until it is ready.
         for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):
             site.run(f"until kvorum {command}; do ((SECONDS < {TIMEOUT_SECONDS})) || exit 1; done")
-        site.follow(UPGRADE, "Prepare", skipping=[2, 6, 7])  # 6 and 7 are for rolling upgrades.
+        site.follow(UPGRADE, "Prepare", skipping=[2, 5, 6])  # 5 and 6 are for rolling upgrades.
         site.follow(UPGRADE, "Upgrade each node")  # Each step runs on all three machines.
         site.follow(UPGRADE, "Finish")
         with site.connect(EU) as client:

@@ -212,7 +212,7 @@ def upgrade_three_machines(servers: Servers, drill: Drill) -> None:
             servers.run(f"kvorum set-node {name} --zone {name}")
 
     order = machines_by_voters(servers)
-    servers.run(command_for(order[0], *commands_in(steps_in(UPGRADE, "Prepare")[7])))
+    servers.run(command_for(order[0], *commands_in(steps_in(UPGRADE, "Prepare")[6])))
     for name, following in zip(order, [*order[1:], order[0]], strict=True):
         with drill.step(f"upgrade of {name}", **three):
             stop, switch, start, check = commands_in(sections_of(UPGRADE)["Upgrade each node"])
@@ -228,7 +228,7 @@ def upgrade_three_machines(servers: Servers, drill: Drill) -> None:
 
 def machines_by_voters(servers: Servers) -> list[str]:
     """Choose the order of an upgrade as the manual's reader does, from the printed table."""
-    [command] = commands_in(steps_in(UPGRADE, "Prepare")[6])
+    [command] = commands_in(steps_in(UPGRADE, "Prepare")[5])
     rows = [line.split() for line in servers.run(command).splitlines()]
     voters = Counter(row[0].partition("-")[0] for row in rows if "yes" in row)
     assert voters.total() == 3
