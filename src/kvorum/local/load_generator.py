@@ -143,7 +143,7 @@ class LoadGenerator:
     async def run(self) -> Measured:
         load = self.load
         clients = [self.client(number) for number in range(load.connections)]
-        reporter = asyncio.create_task(self.report("load"))
+        reporter = asyncio.create_task(self.report_periodically("load"))
         try:
             async with AsyncClient(load.addresses, secure=secure_file()) as filler:
                 await self.fill(filler.table(load.table))
@@ -155,7 +155,7 @@ class LoadGenerator:
             self.pipe.send(Report("run", 0, 0))
             # Wait for the start signal, so that all processes measure the same period.
             await asyncio.to_thread(self.pipe.recv)
-            reporter = asyncio.create_task(self.report("run"))
+            reporter = asyncio.create_task(self.report_periodically("run"))
             return await self.measure(tables)
         finally:
             reporter.cancel()
@@ -258,7 +258,7 @@ class LoadGenerator:
         )
         self.contexts[index] = stored.context
 
-    async def report(self, phase: str) -> None:
+    async def report_periodically(self, phase: str) -> None:
         while True:
             await asyncio.sleep(REPORT_SECONDS)
             self.send_report(phase)
