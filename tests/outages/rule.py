@@ -26,7 +26,7 @@ BLAME: Final = (
     rf"{_NODES}: no answer",
     rf"(?:do not respond|are unreachable): {_NODES}",
     rf"node {_NODES}: disconnected",
-    rf"(?:unavailable:|catching up without) {_NODES}",
+    rf"(?:(?<!is )unavailable:|catching up without) {_NODES}",  # Not "is unavailable: a majority".
 )
 
 
