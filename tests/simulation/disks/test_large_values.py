@@ -85,6 +85,13 @@ def test_client_of_an_earlier_release_outlasts_a_followers_limit(node, monkeypat
         assert not nodes._machine("b").disk.has_run_out
 
 
+def test_leader_learns_a_followers_limit_when_they_connect(monkeypatch):
+    monkeypatch.setattr(DiskSpace, "_notify_peers", lambda _: None)  # No later notice comes.
+    with Cluster(2) as nodes:
+        nodes.sleep(0.1)
+        assert 2 in nodes._machine("a").process.node.space.limited_peers
+
+
 def test_limit_of_a_follower_ends_when_it_restarts_with_a_larger_disk():
     with Cluster(2) as nodes, nodes.client() as client:
         table, keys = keys_led_by_a(nodes, client, "a")

@@ -114,6 +114,12 @@ class DiskSpace:
             self.limited_peers.pop(member, None)
             self._set_level(member, SpaceLevel.AMPLE)
 
+    def on_control_open(self, member: int) -> None:
+        """Announce a limit at once, because the member can accept a write before the next probe."""
+        if self._has_limit:
+            self._has_announced_limit = True
+            self._env.send(member, self._notice())
+
     def on_notice(self, member: int, notice: SpaceNotice) -> None:
         self._valid_until[member] = self._env.now + notice.valid_us
         self._set_level(member, notice.level)
@@ -143,10 +149,13 @@ class DiskSpace:
 
     def _notify_peers(self) -> None:
         self._has_announced_limit = self._has_limit
-        limit = self._size_max(Write.RAFT) if self._has_limit else None
-        notice = SpaceNotice(self.meter.level.value, self._notice_us, limit, self._flushing_bytes)
+        notice = self._notice()
         for link in self._env.permanent_links:
             self._env.send(link.peer, notice)
+
+    def _notice(self) -> SpaceNotice:
+        limit = self._size_max(Write.RAFT) if self._has_limit else None
+        return SpaceNotice(self.meter.level.value, self._notice_us, limit, self._flushing_bytes)
 
     @property
     def _has_limit(self) -> bool:
