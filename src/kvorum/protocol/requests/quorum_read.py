@@ -422,7 +422,17 @@ class QuorumRead(ReplyHandler):
 
     def _fail(self, peer: int) -> None:
         self.failed |= self.replicas.bits[peer]
-        if not self.answered and not self._query_next_owner() and not self._query_substitute():
+        self._replace_missing_response()
+
+    def _replace_missing_response(self) -> None:
+        """Query one more node, or end the read if no further response can help."""
+        if self.answered or self._query_next_owner():
+            return
+        counted = self.counted
+        if not self._query_substitute():
+            self.check_quorum()
+        elif self.counted != counted and self.catching_up and not self.answered:
+            # This node was the substitute, so there may be no response left to end the read.
             self.check_quorum()
 
     @override
@@ -432,8 +442,7 @@ class QuorumRead(ReplyHandler):
 
     @override
     def on_overdue(self, peer: int) -> None:
-        if not self.answered and not self._query_next_owner() and not self._query_substitute():
-            self.check_quorum()
+        self._replace_missing_response()
 
     @override
     def on_unresponsive(self, peer: int) -> None:
