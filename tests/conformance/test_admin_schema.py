@@ -17,7 +17,7 @@ from tests.support.processes.http import ask
 from tests.support.schemas import check_answer, run_schemathesis
 from tests.support.waiting import wait_until
 
-OPERATIONS = 29
+OPERATIONS = 30
 
 
 @pytest.mark.long
