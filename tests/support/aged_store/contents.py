@@ -3,6 +3,9 @@
 from random import Random
 from typing import NamedTuple
 
+from kvorum import Overloaded
+from tests.support.waiting import wait_until
+
 MB = 1 << 20
 SMALL_VALUE_BYTES = (20, 200, 1000)
 LARGE_VALUE_BYTES = 50_000
@@ -63,7 +66,7 @@ class Contents:
             step = min(BATCH_BYTES // table.value_bytes, BATCH_RECORDS)
             for first in range(0, table.records, step):
                 keys = range(first, min(first + step, table.records))
-                client.table(table.name).set_many({str(key): table.value(key, 0) for key in keys})
+                _store(client.table(table.name), {str(key): table.value(key, 0) for key in keys})
         client.drop_table(dropped.name)
         return dropped.records
 
@@ -76,3 +79,18 @@ class Contents:
                 assert is_right, f"the key {key} of {table.name} has a wrong value"
                 missing.remove(int(key))
             assert not missing, f"{table.name} has lost the keys {sorted(missing)}"
+
+
+def _store(table, records):
+    """Store a batch before the drill. On a busy machine, the load can outrun the flushes."""
+
+    def is_stored():
+        try:
+            table.set_many(records)
+        except Overloaded as error:
+            if "cannot keep up" not in str(error):
+                raise
+            return False
+        return True
+
+    wait_until(is_stored, "the engine does not catch up with the load", 120)
