@@ -333,7 +333,7 @@ class Sessions(SessionInterface):
 
 
 class _Action(Enum):
-    """What happens to the stored session and its cookie."""
+    """The action to take on the stored session and its cookie."""
 
     NOTHING = auto()
     SAVE = auto()

@@ -35,7 +35,7 @@ class Handling(Enum):
 
 
 class Rest(Enum):
-    """What the node has seen of the rest of a response."""
+    """The evidence that the node has about the rest of a response."""
 
     POSSIBLE = auto()  # There was none, but there would be with more data.
     REQUESTED = auto()

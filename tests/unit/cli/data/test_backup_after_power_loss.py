@@ -1,4 +1,4 @@
-"""What the commands say after a power loss from which one machine does not return."""
+"""The output of commands after a power loss from which one machine does not return."""
 
 import json
 
