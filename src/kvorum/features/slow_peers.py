@@ -13,7 +13,7 @@ Nothing is stored, and only the monotonic clock is used. Dropped tables and rest
 """
 
 from collections.abc import Mapping
-from statistics import median_high
+from statistics import median_low
 from typing import Final
 
 from kvorum.base.overrides import override
@@ -69,8 +69,9 @@ class SlowPeers(Feature):
         ]
         responses = {link.peer: link.response_times.take(link.fastest_us) for link in links}
         syncs = {link.peer: link.sync_times.take(link.fastest_us) for link in links}
+        outliers = outliers_among(responses) | outliers_among(syncs)
         for link in links:
-            is_outlier = _is_outlier(link.peer, responses) or _is_outlier(link.peer, syncs)
+            is_outlier = link.peer in outliers
             if is_outlier or link.peer in self._scores:
                 self._judge(link, is_outlier)
 
@@ -92,10 +93,11 @@ class SlowPeers(Feature):
             env.send(member, SlownessNotice(NOTICE_INTERVALS * self._interval_us))
 
 
-def _is_outlier(member: int, delays: dict[int, int | None]) -> bool:
-    """Return whether a member's mean delay stands out. None stands for a peer without samples."""
-    own = delays[member]
-    if own is None or own <= OUTLIER_MARGIN_US:
-        return False
-    others = [delay for peer, delay in delays.items() if peer != member and delay is not None]
-    return bool(others) and own > OUTLIER_FACTOR * median_high(others) + OUTLIER_MARGIN_US
+def outliers_among(delays: dict[int, int | None]) -> set[int]:
+    """Return the members whose mean delay stands out. None stands for a peer without samples."""
+    known = {member: delay for member, delay in delays.items() if delay is not None}
+    if not known:
+        return set()
+    # For every member above it, the lower median of all members is the upper median of the others.
+    limit = OUTLIER_FACTOR * median_low(known.values()) + OUTLIER_MARGIN_US
+    return {member for member, delay in known.items() if delay > limit}
