@@ -6,6 +6,7 @@ that is down keeps its share, because it will need the share when it returns.
 """
 
 from kvorum.model.cluster.machines import has_same_host
+from kvorum.model.cluster.member import Member
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.peers.features import PeerFeatures
@@ -28,6 +29,9 @@ class DiskSharing:
         self._received: dict[int, DiskUsageNotice] = {}
         # The usage that each member was last told.
         self._sent: dict[int, DiskUsage] = {}
+        # The result of ``_on_this_host``, and the members from which it was computed.
+        self._local: dict[int, None] = {}
+        self._members: tuple[Member, ...] = ()
 
     def neighbor_names(self) -> list[str]:
         members = self._ring.topology.members
@@ -57,13 +61,16 @@ class DiskSharing:
         if notice.wants_reply:
             self._send(member)
 
-    def _on_this_host(self) -> list[int]:
-        own = self._ring.member(self._me)
-        return [
-            member.id
-            for member in self._ring.topology.members
-            if own is not None and member.id != own.id and has_same_host(member, own)
-        ]
+    def _on_this_host(self) -> dict[int, None]:
+        members = self._ring.topology.members
+        if members is not self._members:
+            self._members, own = members, self._ring.member(self._me)
+            self._local = {
+                member.id: None
+                for member in members
+                if own is not None and member.id != own.id and has_same_host(member, own)
+            }
+        return self._local
 
     def _has_news_for(self, member: int) -> bool:
         sent, step = self._sent.get(member), self._meter.reserve // STEP_DIVISOR

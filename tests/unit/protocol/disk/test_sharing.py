@@ -9,6 +9,7 @@ from kvorum.storage.engine import EngineStats
 from kvorum.storage.space import DiskUsage, SpaceLevel
 from kvorum.wire.messages.disk_space import DiskUsageNotice, SpaceNotice
 from tests.support.fakes.recording import OneNode
+from tests.support.function_calls import calls_of
 from tests.support.members import ENTROPY, machine_members, next_epoch
 
 GB = 1 << 30
@@ -64,6 +65,17 @@ def test_neighbor_keeps_its_share_until_it_has_left_this_host(node):
     node.learn(next_epoch(topology, members=tuple(members)), teller=4)
     notices(node)
     assert node.node.space.meter.stores == 1
+
+
+def test_probe_interval_does_not_examine_the_members_of_other_hosts_again(node):
+    large = OneNode(topology=make_topology(machine_members(3, 8, 8), 3, 32, ENTROPY)).connect()
+    large.node.peer_features.handles = lambda member, kind: True
+    for one in (node, large):
+        tell(one, 2)
+        tell(one, 3)
+        notices(one)
+    costs = {calls_of(one.node.space.sharing.on_probe_interval) for one in (node, large)}
+    assert len(costs) == 1
 
 
 def test_disk_use_includes_the_files_of_neighbors(node, monkeypatch):
