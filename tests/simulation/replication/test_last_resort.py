@@ -120,6 +120,28 @@ def test_writes_of_a_key_do_not_wait_for_one_that_is_stuck_on_a_frozen_node():
         assert max(durations) < 2.5
 
 
+def test_write_that_was_refused_without_an_offer_still_waits_for_a_stuck_one():
+    """Otherwise the stuck write is applied last when the network heals, and replaces the others."""
+    keys = ["0", "1", "2", "3"]
+
+    async def write():
+        async with kvorum.aconnect(cluster.addresses) as client:
+            table, writes = client.table("t"), []
+            await table.get_many(keys)
+            cluster.partition("a", at_once=True)
+            for number in range(30):
+                writes += [asyncio.create_task(table.set(key, b"%d" % number)) for key in keys]
+                await client.runtime.sleep(20_000)
+            await client.runtime.sleep(400_000)
+            cluster.heal(at_once=True)
+            await asyncio.gather(*writes)
+
+    with Cluster() as cluster, cluster.client() as client:
+        client.create_table("t")
+        asyncio.run(write())
+        assert [client.table("t")[key] for key in keys] == [b"29"] * len(keys)
+
+
 def test_lone_node_refuses_only_one_write_a_second_and_counts_the_partial_ones():
     with with_table("lww") as (cluster, client):
         cluster.kill("ab")

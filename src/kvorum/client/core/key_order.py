@@ -55,8 +55,10 @@ class KeyOrder:
             earlier.later = later
         if later is not None:
             later.earlier = earlier
-            if put.is_concurrent and earlier is not None:
-                later.is_concurrent = True  # The write that it followed has bypassed ``earlier``.
+            # The offer of a partial read must not hold up a write behind a stuck one that its
+            # predecessor has bypassed. After any other refusal it waits, which keeps the order.
+            if put.is_concurrent and earlier is not None and later.failures.offered_at:
+                later.is_concurrent = True
             self.unblock(later)
         elif earlier is not None:
             self._latest[put.order_key] = earlier
