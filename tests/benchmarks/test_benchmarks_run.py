@@ -4,8 +4,9 @@ import json
 import os
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from itertools import product
 from pathlib import Path
 
@@ -30,8 +31,9 @@ from benchmarks.requests import (
     http,
     instructions,
     macro,
-    many_nodes,
 )
+from benchmarks.requests.many_nodes import accounting
+from benchmarks.requests.many_nodes import comparison as many_nodes
 from tests.support.requirements import requires
 
 KEYS = 2000
@@ -148,6 +150,21 @@ def test_many_nodes_benchmark_compares_each_load(tmp_path: Path):
 
     assert [row["load"] for row in rows] == list(many_nodes.LOADS)
     assert all(row["ratio"] == row["one_cluster_us"] / row["independent_us"] for row in rows)
+
+
+@requires("linux", "compiler")
+@pytest.mark.usefixtures("_skip_settling")
+def test_many_nodes_benchmark_runs_each_control_experiment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    # perf does not work in containers. test_profile_parts.py tests how its output is divided.
+    monkeypatch.setattr(accounting, "recording", lambda *_: nullcontext())
+    monkeypatch.setattr(accounting, "read_recording", lambda _: (Counter(), Counter()))
+    plan = many_nodes.Plan(groups=2, seconds=1, rounds=1, partitions=32)
+    total, *_ = accounting.run(plan, Console(quiet=True), tmp_path)
+
+    assert total["part"] == accounting.TOTAL
+    assert sum(isinstance(cell, float) and cell > 0 for cell in total.values()) == 7
 
 
 @requires("linux")
