@@ -96,6 +96,29 @@ def test_key_stays_on_one_node_while_no_node_has_a_quorum(seconds):
         assert not any(one.values for of_node in copies for one in of_node)
 
 
+def test_late_offer_does_not_move_a_key_to_another_node():
+    """While nodes wait for their peers, they get repeated attempts, and refuse some very late."""
+    with with_table("siblings") as (cluster, client):
+        client.create_table("tags", resolution="set", w=1)
+        table, tags = client.table("t"), client.sets("tags")
+        table.get_many(KEYS)
+        cluster.sleep(1)
+        for name in "ab":
+            cut_off_from_peers(cluster, name)
+        for key in KEYS:
+            table.set(key, b"1")
+            tags[key].change(["pen"], ["book"])
+        cluster.sleep(0.2)
+        for key in KEYS:
+            table.delete(key)
+            tags[key].discard("pen")
+        for name in "abc":
+            for written in ("t", "tags"):
+                assert not any(
+                    one.values for one in client.local_get_many(written, KEYS, node=name)
+                )
+
+
 def test_writes_of_a_key_do_not_wait_for_one_that_is_stuck_on_a_frozen_node():
     async def seconds_of(client, key, number):
         began = cluster.now

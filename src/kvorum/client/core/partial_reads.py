@@ -52,6 +52,13 @@ class PartialReads:
         self.accept(request, now)
         return True
 
+    def is_in_use(self, connection: NodeConnection, now: int) -> bool:
+        """Return whether the writes of any table may use a node's offer at once."""
+        for connections, until in self._accepted.values():
+            if now < until and connection in connections:
+                return True
+        return False
+
     def best_offers(self, request: Request[Any], now: int) -> list[NodeConnection]:
         """Return the responsive nodes that have offered to read the most replicas."""
         offers = {

@@ -601,7 +601,9 @@ class ClientSession(PendingRequests):
         if connection.hedged_since:
             self.routes.slow.on_hedged_response(connection, self.io.now)
         if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
-            connection.quorum_failed_at = self.io.now
+            # A late offer must not move keys away from a node whose offer is already in use.
+            if not (offer_of(payload) and self._partial_reads.is_in_use(connection, self.io.now)):
+                connection.quorum_failed_at = self.io.now
         elif kind == REFUSED and failure_code(payload) == EXPIRED:
             connection.clock_offset = corrected_offset(
                 connection.clock_offset, payload, self.io.now
