@@ -84,7 +84,10 @@ class Confirmation:
     def on_handshake(self, member: int, is_blank: bool) -> None:
         """Record a handshake, after this node has reacted to any rollback that it has revealed."""
         self.met[member] = is_blank
-        self.check_if_cluster_is_new()
+        # A member counts as reachable only after its handshake. One that is not blank would be
+        # taken for unreachable here, although this node is about to fetch its tables.
+        if is_blank:
+            self.check_if_cluster_is_new()
 
     def await_witnesses(self, members: Iterable[int]) -> None:
         """Treat the disk as unconfirmed until these members have checked it."""
