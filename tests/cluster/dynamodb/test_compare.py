@@ -19,6 +19,7 @@ from tests.cluster.dynamodb.test_tools import api_at
 from tests.support.command_line import kvorum
 from tests.support.fakes.dynamodb import index, table
 from tests.support.mentions import assert_mentions
+from tests.support.processes.cluster import running_cluster
 
 ITEMS = int(os.environ.get("KVORUM_TEST_ITEMS", "1200"))
 NUMBERS = count()
@@ -181,7 +182,9 @@ def test_differences_are_reported_during_the_scan_up_to_the_limit(pair, monkeypa
     findings, summary = pair.compare("--limit", "5")
     assert (len(findings), summary["scanned"]["source"], summary["complete"]) == (5, 10, False)
     assert len(kinds(pair.compare("--limit", "0")[0])) == 120
-    assert_mentions(pair.run("--limit", "1").out, "missing in the target", '"at"', "1 difference")
+    text = pair.run("--limit", "1").out
+    assert_mentions(text, "missing in the target", '"at"', "1 difference", "10 in the source")
+    assert "0 in the target" not in text
 
 
 def test_rate_limits_the_reads(pair):
@@ -207,7 +210,7 @@ def test_unprocessed_keys_are_read_again_and_are_not_missing(pair):
         ("--target-profile unknown", 2, "unknown"),
         ("--source-profile empty", 2, "no credentials"),
         ("--target localhost", 2, "--target"),
-        ("--target-table missing", 1, "ResourceNotFoundException"),
+        ("--target-table missing", 2, "ResourceNotFoundException"),
         ("--target-table {source}", 2, "same table"),
     ],
 )
@@ -216,6 +219,23 @@ def test_wrong_argument_is_named(pair, monkeypatch, options, code, named):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "any")
     result = pair.run(*options.format(source=pair.source).split())
     assert (result.code, named in result.err) == (code, True), result.err
+
+
+def test_table_is_not_reported_as_equal_to_itself_at_another_url(pair):
+    options = "--target-table", pair.source, "--target", f"{pair.url}/"
+    assert pair.compare(*options)[1]["outcome"] == "same_id"
+    result = pair.run(*options)
+    assert "equal" not in result.out
+    assert_mentions(result.err, "same id", "--target")
+
+
+def test_untrusted_certificate_is_reported_with_its_fix(pair, tmp_path):
+    file = str(tmp_path / "cluster.pem")
+    assert kvorum("secure", "init", file).code == 0
+    with running_cluster(1, partitions=4, dynamodb=True, secure=file) as cluster:
+        result = pair.run("--target", f"https://{cluster.processes['a'].dynamodb}")
+    assert (result.code, "CERTIFICATE_VERIFY_FAILED" in result.err) == (2, False)
+    assert_mentions(result.err, "certificate", "ca_bundle", "kvorum secure ca")
 
 
 def test_missing_boto3_is_reported_with_its_extra(pair, monkeypatch):

@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from kvorum.cli.compare.remote_table import RemoteTable
 
 DIFFERENCES: Final = ("definition", "missing", "extra", "different")
+SAME_ID: Final = (
+    "both tables have the same id. Unless one cluster was restored from a backup of the other, "
+    "--source and --target lead to the same table, and this comparison proves nothing"
+)
 LABELS: Final = {
     "missing": "missing in the target",
     "extra": "only in the target",
@@ -54,7 +58,8 @@ def compare(
     """Compare two DynamoDB tables, in AWS, in kvorum or at any other endpoint.
 
     The command compares the keys, the definitions of indexes, the time-to-live attribute, and all
-    items. It only reads. It prints each difference, and exits with 1 if there is one.
+    items. It only reads. It prints each difference, and exits with 1 if there is one, or with 2 if
+    it cannot read a table.
 
     Writes may continue, because an item that differs is read again for up to --wait. Two kinds of
     items are counted, but are not differences: an expired item that only one table still has, and
@@ -75,6 +80,11 @@ def compare(
         copy = RemoteTable(target_client, target_table or table, rate)
         if source == target and original.description["TableArn"] == copy.description["TableArn"]:
             raise SettingsInvalid(f"--source and --target name the same table at {source}")
+        # This is no error, because the restore of a whole cluster keeps the ids of its tables.
+        table_id = original.description.get("TableId")
+        has_same_id = table_id is not None and table_id == copy.description.get("TableId")
+        if has_same_id:
+            out.note(SAME_ID)
         items = ItemComparison(original, copy, wait)
         counts: Counter[str] = Counter()
         is_complete = True
@@ -90,7 +100,7 @@ def compare(
                 out.note(f"stopped after {limit:,} differences; --limit 0 lists all of them")
                 is_complete = False
                 break
-    return _report(counts, items.scanned, is_complete)
+    return _report(counts, items.scanned, is_complete, has_same_id)
 
 
 def _findings(
@@ -115,9 +125,13 @@ def _findings(
         yield {"kind": kind, "key": msgspec.to_builtins(key), "attributes": attributes}, text
 
 
-def _report(counts: Counter[str], scanned: dict[str, int], is_complete: bool) -> int:
+def _report(
+    counts: Counter[str], scanned: dict[str, int], is_complete: bool, has_same_id: bool
+) -> int:
     differences = sum(counts[kind] for kind in DIFFERENCES)
     outcome = "different" if differences else "changing" if counts["changing"] else "equal"
+    if has_same_id and not differences:
+        outcome = "same_id"
     out.json(
         {"outcome": outcome, "complete": is_complete, "scanned": scanned}
         | {kind: counts[kind] for kind in ("definition", *get_args(Kind))}
@@ -125,12 +139,14 @@ def _report(counts: Counter[str], scanned: dict[str, int], is_complete: bool) ->
     verdict = {
         "equal": "the tables are equal",
         "changing": "no difference was found",
+        "same_id": "the table may have been compared with itself, without a difference",
         "different": f"{differences:,} difference{'' if differences == 1 else 's'}",
     }[outcome]
-    parts = [
-        verdict,
-        f"items read: {scanned['source']:,} in the source, {scanned['target']:,} in the target",
-    ]
+    parts = [verdict]
+    # After an early stop, a count of 0 would look like an empty table.
+    read = [f"{count:,} in the {side}" for side, count in scanned.items() if count or is_complete]
+    if read:
+        parts.append(f"items read{'' if is_complete else ' before stopping'}: {', '.join(read)}")
     if counts["expired"]:
         parts.append(f"expired, and already deleted in one table: {counts['expired']:,}")
     if counts["changing"]:

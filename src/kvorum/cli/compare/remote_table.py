@@ -1,5 +1,6 @@
 """Reads one DynamoDB table through boto3, at a limited rate. This module needs ``[compare]``."""
 
+import re
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
@@ -20,6 +21,12 @@ THROTTLED: Final = (
     "ProvisionedThroughputExceededException",
     "RequestLimitExceeded",
 )
+
+
+class Unreadable(CommandFailed):
+    """A table cannot be read. As in ``diff``, the exit code 1 is left for differences."""
+
+    exit_code = 2
 
 
 def connect(option: str, url: str, profile: str) -> Any:
@@ -54,7 +61,7 @@ def _is_transient(error: Exception) -> bool:
 
 
 class RemoteTable:
-    """A table at an endpoint. All reads are strongly consistent, and raise ``CommandFailed``."""
+    """A table at an endpoint. All reads are strongly consistent, and raise ``Unreadable``."""
 
     def __init__(self, client: Any, name: str, items_per_second: int) -> None:
         self._client = client
@@ -65,7 +72,7 @@ class RemoteTable:
         self._has_responded = False
         described = self._call("describe_table", TableName=name)
         if "Table" not in described:
-            raise CommandFailed(f"{client.meta.endpoint_url} is not a DynamoDB endpoint")
+            raise Unreadable(f"{client.meta.endpoint_url} is not a DynamoDB endpoint")
         self.description: dict[str, Any] = described["Table"]
         self.key_names = [key["AttributeName"] for key in self.description["KeySchema"]]
         expiry = self._call("describe_time_to_live", TableName=name)["TimeToLiveDescription"]
@@ -121,7 +128,12 @@ class RemoteTable:
                 self._has_responded = True
                 return response
 
-    def _failure(self, cause: object) -> CommandFailed:
-        return CommandFailed(
-            f"cannot read {self._name} at {self._client.meta.endpoint_url}: {cause}"
-        )
+    def _failure(self, cause: object) -> Unreadable:
+        if isinstance(cause, exceptions.SSLError) and "CERTIFICATE_VERIFY_FAILED" in str(cause):
+            reason = re.search(r"verify failed: (.*?)\.?(?: \(_ssl|$)", str(cause))
+            cause = (
+                f"its TLS certificate is not trusted{f' ({reason[1]})' if reason else ''}. Check "
+                "the host name, and the profile's ca_bundle. For a kvorum cluster, that is a file "
+                "with the output of `kvorum secure ca`"
+            )
+        return Unreadable(f"cannot read {self._name} at {self._client.meta.endpoint_url}: {cause}")
