@@ -147,6 +147,13 @@ def test_full_export_alone_sets_no_tag_but_its_time_can_be_set_by_hand(target):
     assert target.states() == AFTER_FIRST
 
 
+@pytest.mark.parametrize("time", [START, "2030-01-01T00:00:00"])
+def test_only_incremental_exports_need_the_time_of_the_full_export(target, time):
+    full = full_export("c", [item("a", "full")], START, exportTime=time)
+    assert_mentions(target.load(full, FIRST).err, "manifest-summary.json", "time")
+    assert (target.load(full).code, target.states()) == (0, {"a": "full"})
+
+
 def test_first_period_may_begin_at_the_whole_second_of_the_full_export(target):
     full = full_export("c", [item(name, "full") for name in "abcd"], START + 0.622)
     assert target.load(full, FIRST).code == 0

@@ -4,7 +4,7 @@ import hashlib
 from base64 import b64encode
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -33,7 +33,8 @@ class _Summary(msgspec.Struct, rename="camel"):
     export_type: str | None = None
     table_id: str | None = None
     output_format: str | None = "DYNAMODB_JSON"
-    export_time: Time | None = None  # Of a full export.
+    # Of a full export. Only ``end`` checks it, because an export alone is imported without it.
+    export_time: Any = None
     export_from_time: Time | None = None  # Of an incremental export. The start is inclusive.
     export_to_time: Time | None = None
 
@@ -65,7 +66,12 @@ class AwsExport:
     def end(self) -> datetime:
         """The time of the state that a table has after this export."""
         summary = self.summary
-        end = summary.export_to_time if self.is_incremental else summary.export_time
+        end = summary.export_to_time
+        if not self.is_incremental:
+            try:
+                end = msgspec.convert(summary.export_time, Time)
+            except msgspec.ValidationError:
+                end = None
         if end is None or self.is_incremental != (summary.export_from_time is not None):
             raise self._incomplete(f"{SUMMARY} is missing, or lacks the time of the export")
         return end
