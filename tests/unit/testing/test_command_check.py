@@ -154,6 +154,12 @@ def test_function_that_returns_its_response_is_recognized(tmp_path, body, is_ret
         ("const all = await scan();\n  log(all);\n  return respond(200, all.Count);", False),
         ("const all = await scan();\n  const text = encode(all);\n  log(text);", False),
         ("log(await scan());\n  return respond(200);", False),
+        ("const { $metadata, ...rest } = await scan();\n  throwIfPartial(rest);", True),
+        ("const copy = { ...(await scan()) };\n  if (isPartial(copy)) throw new Error();", True),
+        ("const page = await scan();\n  events.emit('read', { ...page, table });", True),
+        ("Object.assign(state, await scan());", True),
+        ("const page = await scan();\n  if (verbose) {\n    logger.error(page);\n  }", False),
+        ("scan((error, page) => console.log(JSON.stringify(page)));", False),
     ],
 )
 def test_function_that_delivers_a_copy_is_recognized(tmp_path, body, is_delivered):

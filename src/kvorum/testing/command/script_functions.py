@@ -30,6 +30,9 @@ TAKES_RESULT: Final = re.compile(
 REST_ELEMENT: Final = re.compile(r"\.\.\.([\w$]+),?\s*\}\s*=")
 # The beginnings of a statement that gives a value to a caller, a callback or an HTTP client.
 DELIVERY: Final = re.compile(r"return\b|(?:callback|cb|done|resolve)\(|(?:res|reply)\.")
+# The beginning of a statement that calls a function, and the words in the names of loggers.
+CALL: Final = re.compile(r"(?:await |throw (?:new )?)?([\w$.?]+)\(")
+LOGGER: Final = re.compile(r"log|console|debug|info|warn|trace|print", re.IGNORECASE)
 
 
 class Function(NamedTuple):
@@ -71,18 +74,32 @@ class Function(NamedTuple):
         """Whether a value that is made from the whole response leaves the function."""
         if DELIVERY.match(self.statement):
             return not TAKES_RESULT.search(self.statement)
+        if _passes_on(self.statement) and "await " in self.statement.partition("(")[2]:
+            return True
         first = ASSIGNMENT.match(self.statement) or REST_ELEMENT.search(self.statement)
         if not first:
             return False
         names = [re.escape(first[1])]
         for index in range(1, len(self.lines)):
             statement = _statement(self.lines, index)
-            if re.search(rf"(?<![\w$])(?:{'|'.join(names)})\s*(?:[,;)}}]|as\b|$)", statement):
-                if DELIVERY.match(statement):
+            whole = re.compile(rf"(?<![\w$])(?:{'|'.join(names)})\s*(?:[,;)}}]|as\b|$)")
+            if CONTROL_FLOW.match(statement):
+                # The statements of its block are examined on their own lines.
+                header = self.lines[index]
+                if whole.search(header) and not LOGGER.search(header):
+                    return True
+            elif whole.search(statement):
+                if DELIVERY.match(statement) or _passes_on(statement):
                     return True
                 if assignment := ASSIGNMENT.match(statement):
                     names.append(re.escape(assignment[1]))
         return False
+
+
+def _passes_on(statement: str) -> bool:
+    """Return whether a statement is a call of anything but a logger."""
+    call = CALL.match(statement)
+    return call is not None and not LOGGER.search(call[1])
 
 
 @cache
