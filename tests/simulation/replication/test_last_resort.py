@@ -119,6 +119,24 @@ def test_late_offer_does_not_move_a_key_to_another_node():
                 )
 
 
+def test_concurrent_writes_keep_their_keys_on_one_node_while_no_node_has_a_quorum():
+    async def write():
+        async with kvorum.aconnect(cluster.addresses) as writer:
+            table = writer.table("t")
+            await table.get_many(KEYS)
+            for name in "ab":
+                cut_off_from_peers(cluster, name)
+            cluster.sleep(10)
+            for number in range(8):
+                await asyncio.gather(*(table.set(key, b"%d" % number) for key in KEYS))
+                cluster.sleep(1.2)  # The client then searches for a quorum again.
+
+    with with_table("siblings") as (cluster, client):
+        asyncio.run(write())
+        copies = [client.local_get_many("t", KEYS, node=name) for name in "abc"]
+        assert {value for of_node in copies for one in of_node for value in one.values} == {b"7"}
+
+
 def test_writes_of_a_key_do_not_wait_for_one_that_is_stuck_on_a_frozen_node():
     async def seconds_of(client, key, number):
         began = cluster.now

@@ -45,7 +45,10 @@ class PartialReads:
         if request.is_pinned:
             return True  # No other node may be tried.
         accepted = self._accepted.get(request.table_id)
-        if accepted is not None and now < accepted[1] and connection in accepted[0]:
+        # A request that is still asking the nodes must not stay on the one that it has just reached
+        # when another request accepts the offers. It would miss the earlier writes of its key.
+        is_passing = request.failures.offered_at > 0 and connection not in request.failures.offers
+        if accepted and now < accepted[1] and connection in accepted[0] and not is_passing:
             return True
         if connection not in self.best_offers(request, now) or self.has_alternative(request, now):
             return False
