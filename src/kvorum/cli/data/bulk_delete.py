@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvorum.api.admin.json_views import counted
 from kvorum.api.http.openapi_schemas import bytes_document
-from kvorum.cli.data.key_lines import Readings
+from kvorum.cli.data.key_lines import Readings, is_from_json
 from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound
 from kvorum.cli.framework.output import json_line, out, records_text, require_consent, shown
@@ -64,8 +64,11 @@ class BulkDelete:
             existing = [key for key in readings if key in found]
             if len(existing) > 1:
                 raise _ambiguity_error(existing)
-            if self._is_partial and len(existing) < len(readings):
-                raise _unseen_error(next(key for key in readings if key not in found))
+            if self._is_partial:
+                # A line of ``keys --json`` is exact, so its other readings need not be ruled out.
+                for key in readings[:1] if is_from_json(readings) else readings:
+                    if key not in found:
+                        raise _unseen_error(key)
             if not existing:
                 self._missing.append(readings[0])
 

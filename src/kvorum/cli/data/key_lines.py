@@ -50,6 +50,11 @@ def read_keys(is_hex: bool) -> list[Readings]:
         return list(dict.fromkeys(map(_hex_reading if is_hex else _readings, lines)))
 
 
+def is_from_json(readings: Readings) -> bool:
+    """Return whether the first reading is the key in a line of ``kvorum keys --json``."""
+    return any(_json_key(line) == readings[0] for line in readings[1:])
+
+
 def _lines(stream: IO[bytes]) -> Iterator[bytes]:
     first = stream.readline(LINE_BYTES_MAX + 1)
     if not first:  # At a terminal, another read would wait for more input.

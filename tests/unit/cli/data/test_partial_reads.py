@@ -43,6 +43,17 @@ def test_partial_read_does_not_take_a_listed_key_for_missing(terminal, cluster, 
     assert table.run("get", "kept", "--r", "1") == 0
 
 
+def test_partial_read_deletes_the_keys_of_a_json_listing(terminal, cluster, monkeypatch):
+    table = Table(terminal, "lww")
+    cluster.sleep(1)
+    cluster.kill("bc")
+    assert table.run("keys", "--r", "1", "--prefix", "tmp", "--json") == 0
+    feed(monkeypatch, terminal.stdout)
+    assert table.run("delete", "--stdin", "--yes", "--w", "1") == 0, terminal.stderr
+    assert table.run("keys", "--r", "1") == 0
+    assert terminal.stdout == b"kept\n"
+
+
 @pytest.mark.parametrize("resolution", ["map", "set"])
 def test_partial_read_does_not_report_an_element_as_missing(terminal, cluster, resolution):
     table = Table(terminal, resolution)
