@@ -94,6 +94,16 @@ def test_filter_by_a_prefix_deletes_exactly_the_other_keys(client, prefix, ends,
     client.drop_table(table.name)
 
 
+@pytest.mark.parametrize("space", ["\xa0", "\u2003", "\u202f", "\u3000"])
+def test_script_that_strips_the_lines_deletes_the_listed_keys(client, space):
+    table = client.table(client.create_table(f"listed{next(NUMBERS)}", resolution="lww").name)
+    kept = {"山田", f"顧客:{space}7{space}"}
+    table.set_many(dict.fromkeys([*kept, f"山田{space * 2}", f"{space}山田", space], b""))
+    listed = kvorum("keys", "--table", table.name).out.splitlines()
+    lines = [line.strip() for line in listed if line != "山田" and f"顧客:{space}" not in line]
+    assert delete_lines(table, lines) == (0, set(map(str.encode, kept)))
+
+
 def line_of_release_0_7(key):
     """Return what ``kvorum keys`` prints in 0.7.0 and all earlier releases."""
     try:
@@ -109,7 +119,7 @@ def test_line_of_any_release_is_read_as_its_key(key):
         assert line == key or unescaped_bytes(line) == key == escape_decode(line)[0]
 
 
-@pytest.mark.parametrize("line", [r"\x41", r"\xc3\xa9", r"a\\b", r"a\tb", r"é\xc2\xa0", r"\x0a"])
+@pytest.mark.parametrize("line", [r"\x41", r"\xc3\xa9", r"a\\b", r"a\tb", r"é\xc2\xa0é", r"\x0a"])
 def test_escapes_that_no_release_prints_stand_for_no_other_key(line):
     assert unescaped_bytes(line.encode()) is None
 

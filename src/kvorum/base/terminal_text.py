@@ -26,6 +26,8 @@ _BYTE_ESCAPES: Final = {
     for code in (*_LINE_ESCAPES, *_INVALID_BYTES, _BYTE_ORDER_MARK)
     if chr(code) != "\t"
 }
+# A first or last character that is white space, other than an ordinary space or a tab.
+_OUTER_SPACE_PATTERN: Final = r"\A[^\S \t]|[^\S \t]\Z"
 _ESCAPE_PATTERN: Final = rb"\\(x[0-9a-f]{2}|[nrt'\\])"
 _NAMED_BYTES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"'": b"'", b"\\": b"\\"}
 
@@ -49,14 +51,19 @@ def escaped_bytes(data: bytes) -> str:
     """Return bytes as one line, with escapes for control characters and for invalid UTF-8.
 
     All other text is unchanged, including special spaces and joiners, so that a filter for a word
-    matches it in any alphabet. Scripts read this form from ``kvorum keys`` and ``kvorum range``,
-    and may decode it like a Python bytes literal. A line with escapes therefore also has them for
-    its backslashes and tabs.
+    matches it in any alphabet. The exception is a special space at either end, because a script
+    that strips the line would otherwise name another key.
+
+    Scripts read this form from ``kvorum keys`` and ``kvorum range``, and may decode it like a
+    Python bytes literal. A line with escapes therefore also has them for its backslashes and tabs.
     """
     text = data.decode(errors="surrogateescape")
-    if text.isprintable() or not any(ord(char) in _BYTE_ESCAPES for char in text):
+    if text.isprintable() or not (
+        any(ord(char) in _BYTE_ESCAPES for char in text) or re.search(_OUTER_SPACE_PATTERN, text)
+    ):
         return text
-    return text.replace("\\", "\\\\").replace("\t", "\\t").translate(_BYTE_ESCAPES)
+    line = text.replace("\\", "\\\\").replace("\t", "\\t").translate(_BYTE_ESCAPES)
+    return re.sub(_OUTER_SPACE_PATTERN, lambda space: repr(space[0].encode())[2:-1], line)
 
 
 def escaped_value(data: bytes) -> str:
