@@ -165,6 +165,17 @@ def test_variables_whose_names_a_shell_refuses_pass_the_launcher(root, monkeypat
     assert dynamodb("run", "--", "node", "-e", parent, cwd=root).stdout == "test orders\n" * 2
 
 
+@pytest.mark.skipif(not Path("/bin/bash").exists(), reason="the launcher needs Bash for this")
+def test_variable_that_another_program_sets_passes_the_launcher(root):
+    words = "env", "INPUT_TABLE-NAME=orders", "node", "-p", "process.env['INPUT_TABLE-NAME']"
+    assert dynamodb("run", "--", *words, cwd=root).stdout == "orders\n"
+
+
+def test_server_starts_with_frozen_intrinsics(root):
+    words = "node", "--frozen-intrinsics", "-e", "http.createServer()"
+    assert dynamodb("run", "--", *words, cwd=root).returncode == 0
+
+
 def test_batch_whose_copy_is_retried_or_delivered_is_no_bug(root):
     test = "for (const [name, run] of Object.entries(require('./copies'))) it(name, run);"
     write(root, package(MOCHA) | {"copies.js": CORRECT_COPIES, "orders.test.js": test})

@@ -10,9 +10,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+# Unlike dash, Bash passes on variables with names such as INPUT_TABLE-NAME. With -p, it runs no
+# startup file and imports no functions.
+BASH: Final = Path("/bin/bash")
 # The launcher removes its own folder from PATH, because a version manager's ``node`` may search
 # PATH too, and the two would start each other forever. ``preload.cjs`` adds the folder again.
-SCRIPT: Final = """#!/bin/sh
+SCRIPT: Final = """#!{shell}
 if [ -z "${marker}" ]; then
 {exports}
 fi
@@ -50,5 +53,7 @@ def write_launcher(folder: Path, option: str, variables: Mapping[str, str], mark
     quoted = {"option": shlex.quote(option), "folder": shlex.quote(str(folder))}
     folder.mkdir()
     launcher = folder / "node"
-    launcher.write_text(SCRIPT.format(marker=marker, exports=exports, **quoted), encoding="utf-8")
+    shell = f"{BASH} -p" if BASH.exists() else "/bin/sh"
+    script = SCRIPT.format(shell=shell, marker=marker, exports=exports, **quoted)
+    launcher.write_text(script, encoding="utf-8")
     launcher.chmod(0o755)

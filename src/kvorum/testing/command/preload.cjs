@@ -178,7 +178,8 @@ function replaceDynalite() {
   const { createServer } = http;
   http.createServer = function (...parameters) {
     const server = createServer.apply(this, parameters);
-    if (callStack().packages[0] !== "dynalite") return server;
+    // With --frozen-intrinsics, `callStack` would throw.
+    if (Object.isFrozen(Error) || callStack().packages[0] !== "dynalite") return server;
     borrowNode(); // Do it now, because `listen` may be called within the time limit of a test.
     const { listen, close } = server;
     server.listen = (...options) => (borrowNode(), listening.add(server), listen.apply(server, options));
