@@ -8,6 +8,7 @@ from itertools import count
 from random import Random
 
 from kvorum.errors import KvorumError
+from tests.support.aged_store.checked_requests import CheckedRequests
 from tests.support.waiting import wait_until
 
 CLIENTS = 2
@@ -29,11 +30,11 @@ class Clients:
         self._is_up.set()
         self._restarts = 0  # The number of restarts that have ended.
         self._writes = [0] * CLIENTS
+        self._requests = []
         self._pool = ThreadPoolExecutor(CLIENTS)
         self._threads = []
 
     def __enter__(self):
-
         self._threads = [self._pool.submit(self._run, number) for number in range(CLIENTS)]
         return self
 
@@ -45,6 +46,11 @@ class Clients:
     @property
     def writes(self):
         return sum(self._writes)
+
+    def describe_fallbacks(self):
+        reads = sum(requests.fallback_reads for requests in self._requests)
+        writes = sum(requests.fallback_writes for requests in self._requests)
+        return f"a fallback node served {reads} gets and {writes} writes"
 
     def raise_failure(self):
         """Raise the error that has ended a client, if there is one."""
@@ -74,23 +80,22 @@ class Clients:
     def _run(self, number):
         contents, random = self._contents, Random(f"{self._seed}/{number}")
         with self._call(partial(self._cluster.connect, timeout_seconds=TIMEOUT_SECONDS)) as client:
+            requests = CheckedRequests(
+                client, contents, self._call, partial(self._count_hints, client)
+            )
+            self._requests.append(requests)
             for version in count(1):
                 if self._stopped.wait(PAUSE_SECONDS):
                     return
                 is_large = random.random() < LARGE_SHARE
                 table = contents.large_table if is_large else random.choice(contents.small_tables)
                 key = random.randrange(number, table.records, CLIENTS)
-                remote = client.table(table.name)
-                found = self._call(remote.get, str(key))
-                is_right = list(found.values) == [*filter(None, [contents.expected(table, key)])]
-                assert is_right, f"a get of the key {key} of {table.name} has a wrong result"
-                if random.random() < DELETE_SHARE:
-                    self._call(remote.delete, str(key))
-                    contents.versions[table.name, key] = None
-                else:
-                    self._call(remote.set, str(key), table.value(key, version))
-                    contents.versions[table.name, key] = version
+                requests.get(table, key)
+                requests.write(table, key, None if random.random() < DELETE_SHARE else version)
                 self._writes[number] += 1
+
+    def _count_hints(self, client):
+        return sum(client.status(name).hints for name in list(self._cluster.processes))
 
     def _call(self, method, *arguments):
         while True:

@@ -1,9 +1,10 @@
 """The tables of an aged store, and the value that each of their keys must have."""
 
+from functools import partial
 from random import Random
 from typing import NamedTuple
 
-from kvorum import Overloaded
+from kvorum import Overloaded, QuorumNotMet
 from tests.support.waiting import wait_until
 
 MB = 1 << 20
@@ -12,6 +13,7 @@ LARGE_VALUE_BYTES = 50_000
 ATOMIC_PERIOD = 10  # One in this many tables is atomic.
 BATCH_BYTES = MB
 BATCH_RECORDS = 500
+OWNER_SECONDS_MAX = 120
 
 
 class Size(NamedTuple):
@@ -73,12 +75,31 @@ class Contents:
     def check(self, client):
         """Check that listings return every expected record, and no other."""
         for table in self.tables:
-            missing = {key for key in range(table.records) if self.expected(table, key)}
-            for key, found in client.table(table.name).items():
-                is_right = found.value == self.expected(table, int(key))
-                assert is_right, f"the key {key} of {table.name} has a wrong value"
-                missing.remove(int(key))
-            assert not missing, f"{table.name} has lost the keys {sorted(missing)}"
+            with_owners(partial(self._check_table, client, table))
+
+    def _check_table(self, client, table):
+        missing = {key for key in range(table.records) if self.expected(table, key)}
+        sloppy = None if table.resolution == "atomic" else False
+        for key, found in client.table(table.name).items(sloppy=sloppy):
+            is_right = found.value == self.expected(table, int(key))
+            assert is_right, f"the key {key} of {table.name} has a wrong value"
+            missing.remove(int(key))
+        assert not missing, f"{table.name} has lost the keys {sorted(missing)}"
+
+
+def with_owners(read):
+    """Call ``read``, whose quorum is strict, and repeat it while an owner is unavailable."""
+    results = []
+
+    def has_read():
+        try:
+            results.append(read())
+        except QuorumNotMet:
+            return False
+        return True
+
+    wait_until(has_read, "an owner remains unavailable", OWNER_SECONDS_MAX)
+    return results[0]
 
 
 def _store(table, records):

@@ -30,6 +30,7 @@ SETTINGS = {
     "background_share_moves_percent": 40,
 }
 SCRUB_INTERVAL_SECONDS = 2
+STALL_SECONDS = 1.5
 WRITES_AFTER_STEP = 20
 STEP_SECONDS_MAX = 600
 
@@ -53,6 +54,7 @@ def run_drill(engine, size, seed, report):
                 drill.check_nodes()
                 seconds, writes = time.monotonic() - began, clients.writes - writes
                 report(f"{step.__name__.replace('_', ' ')}: {writes:,} writes in {seconds:.0f} s")
+        report(clients.describe_fallbacks())
         contents.check(client)
         drill.check_nodes()
         return clients.writes
@@ -74,6 +76,7 @@ class Drill:
             self.convert_to_table_layout,
             self.back_up,
             self.join,
+            self.stall,
         )
 
     def _add_disk(self, name):
@@ -182,6 +185,16 @@ class Drill:
         self._cluster.wait_until_ready()
         self._wait_until(has_moved, "the partitions do not move to the new node")
         assert self._client.status("b").layout == "table"
+
+    def stall(self):
+        """Freeze each node until its peer responds in its place, as it does beside a busy disk."""
+        for node in self._cluster.processes.values():
+            node.pause()
+            try:
+                time.sleep(STALL_SECONDS)
+            finally:
+                node.resume()
+            self.clients.wait_for(WRITES_AFTER_STEP)
 
     def check_nodes(self):
         for name in self._cluster.processes:
