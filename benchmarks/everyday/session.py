@@ -7,7 +7,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -59,15 +59,8 @@ def cpu_seconds() -> float:
 class Session:
     """A directory, a range of ports, and the processes that run in them."""
 
-    def __init__(
-        self,
-        folder: Path,
-        records: int,
-        source: Path | None = None,
-        command: Sequence[str] = COMMAND,
-    ) -> None:
+    def __init__(self, folder: Path, records: int, source: Path | None = None) -> None:
         """``source`` is a directory with a kvorum package to run instead of the installed one."""
-        self._command = command
         self.folder = folder
         self.records = records
         self.port = _free_ports()
@@ -101,7 +94,7 @@ class Session:
         """Start a ``kvorum`` command that keeps running."""
         with (self.folder / f"{name}.log").open("w") as log:
             self._running[name] = subprocess.Popen(
-                [*self._command, *map(str, words)],
+                [*COMMAND, *map(str, words)],
                 cwd=self.folder,
                 env=self._environment | variables,
                 stdin=subprocess.DEVNULL,

@@ -67,13 +67,13 @@ def _announce_ready() -> asyncio.Future[str]:
     return asyncio.ensure_future(asyncio.to_thread(sys.stdin.read))
 
 
-async def _keep_schedule(send: Send, rate: float, keys: int) -> list[tuple[float, float]]:
+async def _keep_schedule(send: Send, rate: float) -> list[tuple[float, float]]:
     """Send gets and puts at a fixed rate. Return the scheduled time and the latency of each."""
     random, samples = Random(1), []
 
     async def timed(due: float) -> None:
         try:
-            await send(f"key {random.randrange(keys)}", random.random() < 0.5)
+            await send(f"key {random.randrange(KEYS)}", random.random() < 0.5)
             samples.append((due, monotonic() - due))
         except kvorum.KvorumError:
             samples.append((due, FAILED))
@@ -87,12 +87,12 @@ async def _keep_schedule(send: Send, rate: float, keys: int) -> list[tuple[float
     return samples
 
 
-async def steady(kind: str, addresses: str, rate: str, keys: str = str(KEYS)) -> object:
+async def steady(kind: str, addresses: str, rate: str) -> object:
     """The client whose latency is measured."""
     if kind == "dynamodb":
         connections = DynamoConnections(addresses)
         await connections.create_table()
-        return await _keep_schedule(connections.send, float(rate), int(keys))
+        return await _keep_schedule(connections.send, float(rate))
     async with kvorum.aconnect(addresses.split(",")) as client:
         await client.create_table(kind, resolution="atomic" if kind == "atomic" else "lww")
         table = client.table(kind)
@@ -100,7 +100,7 @@ async def steady(kind: str, addresses: str, rate: str, keys: str = str(KEYS)) ->
         async def send(key: str, is_write: bool) -> object:
             return await table.put(key, VALUE) if is_write else await table.get(key)
 
-        return await _keep_schedule(send, float(rate), int(keys))
+        return await _keep_schedule(send, float(rate))
 
 
 async def bulk(addresses: str, records: str) -> object:

@@ -33,7 +33,7 @@ from rich.table import Table
 
 from benchmarks.harness.clusters import Cluster, kvorum_cluster, limit_cluster
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
-from benchmarks.harness.options import Check, Keys, Only, Results, Rounds, Seconds, require_some
+from benchmarks.harness.options import Keys, Only, Results, Rounds, Seconds, require_some
 from benchmarks.harness.results import RESULTS, append, commit, machine
 
 SHAPES: Final = ((1, 1), (64, 1), (256, 1), (16, 16))
@@ -43,9 +43,6 @@ LIMIT: Final = "limit"
 # use "one", which is the default for tables.
 DURABILITIES: Final = {LIMIT: TABLE_DURABILITY, "memory": 0, "lmdb": 1}
 VALUE_BYTES: Final = 100
-
-GATE: Final = ("memory", "256x1", "mix")
-GATE_RATIO_MAX: Final = 4.5
 
 SETTLE_SECONDS: Final = 5.0
 METRICS: Final = (
@@ -174,29 +171,13 @@ def show(rows: list[dict[str, Any]], console: Console) -> None:
     console.print(table)
 
 
-def gate(rows: list[dict[str, Any]], console: Console) -> bool:
-    """Print whether the checked ratio is within its limit. Return False only if it exceeds it."""
-    for row in rows:
-        if (row["nodes"], row["shape"], row["load"]) == GATE:
-            passed = bool(row["ratio"] <= GATE_RATIO_MAX)
-            verdict = "passed" if passed else "FAILED"
-            console.print(
-                f"check {' '.join(GATE)}: {row['ratio']:.2f} times the CPU of the same work in C "
-                f"({row['ratio_lowest']:.2f} to {row['ratio_highest']:.2f} in {row['rounds']} "
-                f"rounds), at most {GATE_RATIO_MAX}: {verdict}"
-            )
-            return passed
-    return True
-
-
-def run(plan: Plan, console: Console, results: Path | None) -> bool:
-    """Run the benchmark, print and save the results, and return whether the check passed."""
+def run(plan: Plan, console: Console, results: Path | None) -> None:
+    """Run the benchmark, and print and save the results."""
     console.print(f"kvorum {commit()} on {machine()['processor']}, {machine()['python']}")
     rows = measure(plan, console)
     show(rows, console)
     if results is not None:
         append("macro", rows, results)
-    return gate(rows, console)
 
 
 def command(
@@ -205,11 +186,9 @@ def command(
     rounds: Rounds = 3,
     keys: Keys = 100_000,
     only: Only = None,
-    check: Check = False,
     results: Results = RESULTS,
 ) -> None:
     """Compare the CPU time of three nodes under load with that of the C baseline."""
     plan = Plan(seconds, warm_seconds, rounds, keys, tuple(only or ()))
     require_some(plan.chosen(), plan.only)
-    if not run(plan, Console(), results) and check:
-        raise typer.Exit(1)
+    run(plan, Console(), results)

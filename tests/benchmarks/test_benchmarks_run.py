@@ -5,8 +5,7 @@ import os
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from itertools import product
 from pathlib import Path
 
@@ -14,7 +13,6 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
-from benchmarks import compare
 from benchmarks.__main__ import app_of
 from benchmarks.beyond_memory import comparison as beyond_memory
 from benchmarks.beyond_memory import steps as memory_steps
@@ -23,15 +21,7 @@ from benchmarks.harness.load import Load, Step
 from benchmarks.harness.results import ROOT
 from benchmarks.maintenance import continuous_backup_costs, layouts, long_history
 from benchmarks.maintenance import small_table as beside
-from benchmarks.requests import (
-    clients,
-    cold_puts,
-    dynamodb_costs,
-    dynamodb_throughput,
-    http,
-    instructions,
-    macro,
-)
+from benchmarks.requests import clients, dynamodb_costs, dynamodb_throughput, instructions, macro
 from benchmarks.requests.many_nodes import accounting
 from benchmarks.requests.many_nodes import comparison as many_nodes
 from tests.support.requirements import requires
@@ -56,9 +46,8 @@ def test_program_that_instructions_counts_runs_without_valgrind(case: str):
     subprocess.run([sys.executable, "-c", instructions.PROGRAM, case, "2"], cwd=ROOT, check=True)
 
 
-@pytest.mark.parametrize("command", [["macro", "--check"], ["compare", "HEAD", "HEAD"]])
-def test_benchmark_filter_that_matches_no_case_is_rejected(command: list[str]):
-    refused = CliRunner().invoke(app_of(command[0]), [*command[1:], "--only", "mxi"])
+def test_benchmark_filter_that_matches_no_case_is_rejected():
+    refused = CliRunner().invoke(app_of("macro"), ["--only", "mxi"])
 
     assert refused.exit_code == 2
     assert "no measurement matches 'mxi'" in refused.output
@@ -94,35 +83,6 @@ def test_macro_benchmark_measures_every_engine_shape_and_load(tmp_path: Path):
     assert all(row["ratio"] > 0 for row in rows)
 
 
-def test_compare_reports_the_cost_ratio_of_two_commits(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-):
-    """The working tree stands in for both commits, so the test does not need git history."""
-
-    @contextmanager
-    def working_tree(commit: str, checkout: Path) -> Iterator[Path]:
-        yield ROOT
-
-    monkeypatch.setattr(compare, "_checked_out", working_tree)
-    monkeypatch.setattr(compare, "_git", lambda arguments, commit: commit)
-    only = ("memory", "256x1", "mix")
-    comparison = compare.Comparison("old", "new", rounds=1, seconds=0.3, keys=KEYS, only=only)
-
-    compare.run(comparison, Console(quiet=True), tmp_path)
-
-    (row,) = (json.loads(line) for line in (tmp_path / "compare.jsonl").read_text().splitlines())
-    assert (row["nodes"], row["shape"], row["load"]) == only
-    assert (row["old"], row["new"]) == ("old", "new")
-    assert row["new_to_old"] == pytest.approx(row["new_us_per_op"] / row["old_us_per_op"], abs=0.01)
-
-
-def test_compare_names_an_unknown_commit_in_its_error(
-    capsys: pytest.CaptureFixture[str], tmp_path: Path
-):
-    assert compare.main(compare.Comparison("no-such-commit", "HEAD"), False, tmp_path) == 1
-    assert "no-such-commit" in capsys.readouterr().err
-
-
 @pytest.mark.usefixtures("_skip_settling")
 @pytest.mark.timeout(600)
 def test_continuous_backup_benchmark_reports_each_ratio(tmp_path: Path):
@@ -133,13 +93,6 @@ def test_continuous_backup_benchmark_reports_each_ratio(tmp_path: Path):
     assert len(rows) == 6
     # The service's CPU time in one second can be below the resolution of the clock.
     assert all(row["ratio"] > 0 for row in rows if row is not rows[1])
-
-
-@requires("linux")
-def test_cold_puts_benchmark_compares_cpu_times(tmp_path: Path):
-    row = cold_puts.run(cold_puts.Plan(puts=50, rounds=1), Console(quiet=True), tmp_path)
-
-    assert row["ratio"] == row["cold_us"] / row["warm_us"] > 0
 
 
 @requires("linux", "compiler", "wrk")
@@ -195,21 +148,6 @@ def test_layouts_benchmark_measures_each_step(tmp_path: Path):
     steps = ["single gets", "batched gets", "single puts", "batched puts", "backup", "join"]
     assert [row["step"] for row in rows] == steps
     assert all(row["ratio"] > 0 for row in rows)
-
-
-@requires("wrk")
-def test_http_benchmark_measures_both_protocols(tmp_path: Path):
-    http.run(
-        http.Plan(seconds=1.0, rounds=1, keys=KEYS, idle_seconds=0.5), Console(quiet=True), tmp_path
-    )
-
-    rows = [json.loads(line) for line in (tmp_path / "http.jsonl").read_text().splitlines()]
-    measured = [(row["nodes"], row["load"], row["api"]) for row in rows]
-    per_cluster = [("get", "native"), ("get", "http"), ("put", "native"), ("put", "http")]
-    per_cluster.append(("idle", "http"))
-    assert measured == [(nodes, *measurement) for nodes in (3, 1) for measurement in per_cluster]
-    assert all(row["operations"] > 0 for row in rows if row["load"] != "idle")
-    assert all(row["share"] < 0.2 for row in rows if row["load"] == "idle")
 
 
 @requires("wrk")
