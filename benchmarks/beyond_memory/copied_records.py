@@ -3,12 +3,15 @@
 Loading tens of millions of records through the API takes hours. Each copy is made from a real
 record of the same partition, so its version is valid there, but has its own key and random value.
 The records of a partition are inserted in random order, which fills LMDB's pages as clients would.
+Only the first node is filled, and the others get a copy of its engine's files.
 """
 
+import shutil
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
+from typing import Final
 
 from benchmarks.beyond_memory.data_sets import NAME, DataSet, name_of
 from kvorum.model.cluster.topology import Topology
@@ -19,6 +22,7 @@ from kvorum.model.key_hashing import (
     partition_shift,
     table_id_of,
 )
+from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, partition_key_of, with_local_dot
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.disk.datadir import STORE_FOLDER, used_folder
@@ -32,6 +36,12 @@ from kvorum.storage.store import load_layout
 from kvorum.storage.summary import Changes, RecordChange, Summary, SummaryReplay, SummaryWriter
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
 
+OTHER_SPACES: Final = (
+    (b"", SPACE_RECORDS),
+    (SPACE_HINTS, SPACE_BY_TABLE),
+    (BEYOND_BY_TABLE, b"\xff"),
+)
+
 
 class _StoppedNode:
     """The engine of a node that has stopped cleanly, and the summary of its records."""
@@ -42,7 +52,9 @@ class _StoppedNode:
         self._nonce = bytes.fromhex(identity.nonce)
         # The next start would prefer the checkpoint's Merkle trees to those of the summary.
         (directory / STORE_FOLDER / CHECKPOINT_FILE).unlink()
-        self.engine = open_engine(identity.engine, str(used_folder(directory, identity.engine)), "")
+        self._engine_name = identity.engine
+        self.folder = used_folder(directory, identity.engine)
+        self.engine = open_engine(identity.engine, str(self.folder), "")
         buffer = WriteBuffer(self.engine)
         load_layout(buffer, identity)
         self.layout = buffer.layout
@@ -54,6 +66,25 @@ class _StoppedNode:
     def replace_summary(self, summary: Summary) -> None:
         summary = summary | {SECTION: self.summary[SECTION]}  # It describes the node's own state.
         SummaryWriter(self._nonce, None).on_open(self.engine, summary, self._position)
+
+    def copy_records_of(self, folder: Path) -> None:
+        """Take over the files of another node's closed engine, but keep this node's own rows."""
+        own = self._own_rows()
+        self.engine.close()
+        shutil.rmtree(self.folder)
+        shutil.copytree(folder, self.folder)
+        self.engine = open_engine(self._engine_name, str(self.folder), "")
+        self.engine.commit([], sorted(self._own_rows().keys() - own.keys()), list(own.items()))
+
+    def _own_rows(self) -> dict[bytes, bytes]:
+        """Return all rows other than records."""
+        found: dict[bytes, bytes] = {}
+        for lo, hi in OTHER_SPACES:
+            start = lo
+            while rows := self.engine.scan(start, hi, 1000):
+                found |= rows
+                start = rows[-1][0] + b"\0"
+        return found
 
     def close(self) -> None:
         self.engine.close()
@@ -68,21 +99,21 @@ def add_copies(
 ) -> None:
     """Add the records ``numbers`` to nodes that have equal records, with some in each partition."""
 
-    def write() -> Changes:
+    def write(layout: RecordLayout) -> Changes:
         partitions = len(topology.partitions)
-        for done, rows in enumerate(_copies(topology, nodes[0].layout, data, numbers), 1):
-            checked = [(key, add_checksum(key, stored)) for key, stored in rows]
-            for node in nodes:
-                node.layout.commit([], checked)
+        for done, rows in enumerate(_copies(topology, layout, data, numbers), 1):
+            layout.commit([], [(key, add_checksum(key, stored)) for key, stored in rows])
             yield from (RecordChange(key, None, stored) for key, stored in rows)
-            if 4 * done % partitions == 0:
+            if 16 * done % partitions == 0:
                 on_progress(f"{done} of {partitions} partitions are filled")
 
-    with ExitStack() as stack:
-        nodes = [stack.enter_context(closing(_StoppedNode(one))) for one in directories]
-        summary = update_summary(nodes[0].summary, write())
+    with closing(_StoppedNode(directories[0])) as first:
+        summary = update_summary(first.summary, write(first.layout))
         assert summary is not None
-        for node in nodes:
+        first.replace_summary(summary)
+    for directory in directories[1:]:
+        with closing(_StoppedNode(directory)) as node:
+            node.copy_records_of(first.folder)
             node.replace_summary(summary)
 
 

@@ -1,4 +1,4 @@
-"""The two kinds of records of the benchmark. Their values are random, and hardly compress."""
+"""The kinds of records of the benchmark. Their values are random, and hardly compress."""
 
 import re
 from abc import ABC, abstractmethod
@@ -17,7 +17,6 @@ from kvorum.base.overrides import override
 
 BATCH: Final = 1000
 PARALLEL_CALLS: Final = 3
-VALUE_BYTES: Final = 500
 NAME: Final = re.compile(rb"key \d{9}")  # Matches the results of ``name_of``.
 
 
@@ -29,9 +28,7 @@ def name_of(number: int) -> str:
 class DataSet(ABC):
     """One large table, whose records are numbered."""
 
-    # The approximate size of a record in the write buffer, and in the files of each engine.
-    buffered_bytes: int
-    file_bytes: dict[str, int]
+    buffered_bytes: int  # The approximate size of a record in the write buffer.
 
     def __init__(self, client: kvorum.Client, dynamodb: Servers) -> None:
         self._client = client
@@ -68,8 +65,8 @@ class DataSet(ABC):
 class NativeRecords(DataSet):
     """Values of 500 bytes in a last-writer-wins table."""
 
+    value_bytes = 500
     buffered_bytes = 700
-    file_bytes = {"lmdb": 1000, "rocksdb": 580}
 
     @override
     def create(self) -> None:
@@ -88,11 +85,11 @@ class NativeRecords(DataSet):
 
     @override
     def new_value(self) -> bytes:
-        return randbytes(VALUE_BYTES)
+        return randbytes(self.value_bytes)
 
     @override
     def around_value(self, stored: bytes) -> tuple[bytes, bytes]:
-        return stored[:-VALUE_BYTES], b""
+        return stored[: -self.value_bytes], b""
 
     @override
     def _write_batch(self, numbers: list[int]) -> None:
@@ -100,11 +97,17 @@ class NativeRecords(DataSet):
         self._client.table("large").put_many(records, retry=True)
 
 
+class SmallRecords(NativeRecords):
+    """Values of 32 bytes, of which a hundred million fit on an ordinary disk."""
+
+    value_bytes = 32
+    buffered_bytes = 230
+
+
 class Items(DataSet):
     """DynamoDB items of 2 kB."""
 
     buffered_bytes = 4600  # An item and its Raft log entry.
-    file_bytes = {"lmdb": 4400, "rocksdb": 2000}
 
     @override
     def create(self) -> None:
@@ -141,4 +144,8 @@ def _key(number: int) -> dict[str, Any]:
     return {"id": {"S": name_of(number)}}
 
 
-DATA_SETS: Final[dict[str, type[DataSet]]] = {"native": NativeRecords, "items": Items}
+DATA_SETS: Final[dict[str, type[DataSet]]] = {
+    "native": NativeRecords,
+    "small": SmallRecords,
+    "items": Items,
+}

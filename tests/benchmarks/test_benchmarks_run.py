@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 
 from benchmarks.__main__ import app_of
 from benchmarks.beyond_memory import comparison as beyond_memory
+from benchmarks.beyond_memory import nodes as memory_nodes
 from benchmarks.beyond_memory import steps as memory_steps
 from benchmarks.harness.clusters import limit_cluster
 from benchmarks.harness.load import Load, Step
@@ -121,13 +122,17 @@ def test_many_nodes_benchmark_runs_each_control_experiment(
 
 
 @requires("linux")
-@pytest.mark.parametrize(("data_set", "layout"), [("native", "table"), ("items", "ring")])
+@pytest.mark.parametrize(
+    ("data_set", "engine", "layout"), [("small", "rocksdb", "table"), ("items", "lmdb", "ring")]
+)
 def test_beyond_memory_benchmark_runs_every_step(
-    data_set: str, layout: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    data_set: str, engine: str, layout: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(memory_steps, "SETTLE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(memory_nodes, "SETTLE_SECONDS_MAX", 0.0)
     monkeypatch.setattr(memory_steps.Plan, "flush_bytes", 1 << 20)
-    plan = memory_steps.Plan(10, 0, data_set, requests=50, partitions=16, layout=layout)
+    plan = memory_steps.Plan(
+        5000, 0, data_set, engine, requests=50, partitions=16, layout=layout, sample_seconds=1
+    )
     rows = beyond_memory.run(plan, Console(quiet=True), tmp_path)
 
     assert [row["step"] for row in rows] == list(memory_steps.STEPS)
