@@ -165,7 +165,7 @@ def test_variables_whose_names_a_shell_refuses_pass_the_launcher(root, monkeypat
     assert dynamodb("run", "--", "node", "-e", parent, cwd=root).stdout == "test orders\n" * 2
 
 
-@pytest.mark.skipif(not Path("/bin/bash").exists(), reason="the launcher needs Bash for this")
+@requires("bash")
 def test_variable_that_another_program_sets_passes_the_launcher(root):
     words = "env", "INPUT_TABLE-NAME=orders", "node", "-p", "process.env['INPUT_TABLE-NAME']"
     assert dynamodb("run", "--", *words, cwd=root).stdout == "orders\n"

@@ -147,6 +147,7 @@ CHECKS: dict[str, Check] = {
     "xfs": lambda: _check_loop_mounts("xfs", 300 << 20),
     "btrfs": lambda: _check_loop_mounts("btrfs", 128 << 20),
     "fuse": _runs("pkg-config fuse3", "test -w /dev/fuse"),
+    "bash": _runs("/bin/bash --version"),
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
     "aws-cli": _runs("aws --version"),
