@@ -30,7 +30,8 @@ from kvorum.local.child_processes import LocalCluster
 
 FIGURE: Final = "Microseconds and events for each put"
 TOTAL: Final = "CPU clock"
-FEW_CONNECTIONS: Final = 2 * NODES  # With one request each, a small cluster has small batches too.
+# With one request on each, a small cluster sends about as many messages for a put as 24 nodes do.
+FEW_CONNECTIONS: Final = 4 * NODES
 NO_PORT: Final = 255  # The load generator never uses a key with this index of a port.
 
 
