@@ -106,6 +106,15 @@ def limit_malloc_arenas(count: int) -> None:
             mallopt(M_ARENA_MAX, count)
 
 
+def release_free_memory() -> None:
+    """Return the unused pages of glibc's heaps to the system. Elsewhere, do nothing."""
+    if sys.platform == "linux":
+        import ctypes
+
+        if malloc_trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+            malloc_trim(0)
+
+
 # Files
 
 

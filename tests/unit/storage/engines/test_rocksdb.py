@@ -189,3 +189,31 @@ def test_threads_share_few_malloc_arenas(tmp_path, monkeypatch, setting, arenas)
         monkeypatch.setenv("MALLOC_ARENA_MAX", setting)
     command = [sys.executable, "-c", ALLOCATING_THREADS, tmp_path]
     assert subprocess.check_output(command, stderr=subprocess.STDOUT).count(b"Arena ") == arenas
+
+
+# Every 16th block stays in use, so that the heap cannot simply shrink at its end.
+FRAGMENTED_HEAP = """
+import sys, psutil
+from kvorum.storage.engines.rocksdb import BUFFERED_BYTES_MAX, RocksdbEngine
+
+engine = RocksdbEngine(sys.argv[1])
+engine.commit([], [], [(b"%d" % number, bytes(BUFFERED_BYTES_MAX // 100)) for number in range(120)])
+in_use = [b"x" * 50_000 for _ in range(2000)][15::16]
+before = psutil.Process().memory_info().rss
+engine.trim()
+print(before - psutil.Process().memory_info().rss)
+engine.close()
+"""
+
+
+@requires("glibc")
+def test_flush_returns_freed_memory_to_the_system(tmp_path):
+    assert int(subprocess.check_output([sys.executable, "-c", FRAGMENTED_HEAP, tmp_path])) > 70e6
+
+
+def test_indexes_and_filters_need_the_memory_that_the_manual_states(engine):
+    """``production.md`` allows 1.5 bytes for each small record."""
+    random, records = Random(1), 100_000
+    engine.commit([], [], [(b"\7" * 9 + random.randbytes(24), bytes(90)) for _ in range(records)])
+    compact(engine)
+    assert engine._db.property_int_value("rocksdb.estimate-table-readers-mem") < 1.5 * records
