@@ -39,7 +39,7 @@ FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
 # The first release that opens the table layout. A rollback to an earlier one needs the ring layout.
 FIRST_WITH_LAYOUTS = "0.6.0"
 # The first release whose nodes can run in one cluster with current nodes.
-FIRST_SUPPORTED = "0.5.0"
+FIRST_SUPPORTED = "0.6.0"
 
 RELEASES = [Path(__file__).parent / "releases" / name for name in NAMES]
 UNSUPPORTED = RELEASES[: NAMES.index(FIRST_SUPPORTED)]

@@ -3,12 +3,14 @@
 import json
 import os
 import shutil
+import subprocess
+import sys
 
 import pytest
 
 from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from tests.compatibility.release_order import FIRST_WITH_LAYOUTS, RELEASES, SUPPORTED, is_at_least
+from tests.compatibility.release_order import SUPPORTED, release_named
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import RunningCluster
@@ -18,11 +20,29 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
-(LAST_WITHOUT_LAYOUTS,) = (release for release in RELEASES if release.name == "0.5.0")
-WITH_LAYOUTS = [release for release in SUPPORTED if is_at_least(release, FIRST_WITH_LAYOUTS)]
+LAST_WITHOUT_LAYOUTS = release_named("0.5.0")
 FORMATS = {"ring": 1, "table": 3}
 NAMES = "abc"
 VALUES = {f"key {number}": b"%d" % number * 20 for number in range(300)}
+
+# Current clients refuse the nodes of 0.5.0, so these programs run with the client of that release.
+CONNECT = f"""
+import kvorum, sys
+client, values = kvorum.connect(sys.argv[1].split(","), timeout_seconds=60), {VALUES}
+"""
+FILL_TABLES = """
+for table, resolution in (("kept", "atomic"), ("dropped", "lww")):
+    client.create_table(table, resolution=resolution)
+    client.table(table).set_many(values)
+"""
+CHECK_REPLICAS = """
+for name in "abc":
+    copies = client.local_get_many("kept", list(values), node=name)
+    assert [copy.values[0] for copy in copies] == list(values.values())
+    status = client.status(name)
+    assert not status.damage
+    assert not status.counters["leaves_mended"]
+"""
 
 
 @pytest.fixture
@@ -49,6 +69,19 @@ def found(cluster, source):
     for node in cluster.processes.values():
         start(node, source)
     cluster.wait_until_ready(whole=True)
+
+
+def run_unsupported_release(cluster, source, program):
+    """Start all nodes with the code in ``source``, run a program with it, and stop the nodes."""
+    for node in cluster.processes.values():
+        start(node, source)
+    nodes, environment = ",".join(cluster.addresses), os.environ | {"PYTHONPATH": str(source)}
+    for arguments in (
+        ["-m", "kvorum", "status", "--check", "--wait", "1min", "--nodes", nodes],
+        ["-c", CONNECT + program, nodes],
+    ):
+        subprocess.run([sys.executable, *arguments], env=environment, check=True)
+    assert [node.stop() for node in cluster.processes.values()] == [0] * len(NAMES)
 
 
 def restart(cluster, names, source=None):
@@ -84,18 +117,15 @@ def drop(client, table, names):
     )
 
 
+@pytest.mark.timeout(300)
 def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, source_of):
+    """All nodes are stopped for the upgrade and the rollback, as in ``deploy/early-builds.md``."""
     old = source_of(LAST_WITHOUT_LAYOUTS)
-    found(cluster, old)
-    with cluster.connect(timeout_seconds=60) as client:
-        for table, resolution in (("kept", "atomic"), ("dropped", "lww")):
-            client.create_table(table, resolution=resolution)
-            client.table(table).set_many(VALUES)
+    run_unsupported_release(cluster, old, FILL_TABLES)
+    found(cluster, None)
 
     with Writers(cluster, count=1, durability="quorum") as writers:
-        restart(cluster, "ab")
-        assert_mentions(convert(cluster, "table").err, "node c", "0.5.0")
-        restart(cluster, "c")
+        replace_disk(cluster, "c")
         assert formats(cluster) == {1}
 
         assert convert(cluster, "table").code == 0
@@ -114,24 +144,18 @@ def test_cluster_is_converted_and_rolled_back_without_losing_a_write(cluster, so
         assert convert(cluster, "ring").code == 0
         replace_disk(cluster, "c")
         assert formats(cluster) == {1}
-        cluster.kill("b")
-        restart(cluster, "bac", old)
         writers.wait_for(20)
 
+    cluster.kill("b")
+    assert [cluster.processes[name].stop() for name in "ac"] == [0, 0]
+    run_unsupported_release(cluster, old, CHECK_REPLICAS)
+    found(cluster, None)
     writers.check_promises()
-    with cluster.connect() as client:
-        for name in NAMES:
-            copies = client.local_get_many("kept", list(VALUES), node=name)
-            assert [copy.values[0] for copy in copies] == list(VALUES.values())
-            status = client.status(name)
-            assert not status.layout, "only the release reports none"
-            assert not status.damage
-            assert not status.counters["leaves_mended"]
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("layout", FORMATS)
-@pytest.mark.parametrize("release", WITH_LAYOUTS, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
 def test_cluster_in_either_layout_is_upgraded_and_rolled_back_without_losing_a_write(
     release, layout, cluster, source_of
 ):
@@ -181,7 +205,7 @@ def test_cluster_in_either_layout_is_upgraded_and_rolled_back_without_losing_a_w
             assert not status.counters["leaves_mended"]
 
 
-@pytest.mark.parametrize("release", [LAST_WITHOUT_LAYOUTS, *WITH_LAYOUTS], ids=lambda one: one.name)
+@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
 def test_new_disk_and_new_node_adopt_the_ring_layout_of_a_release(release, cluster, source_of):
     found(cluster, source_of(release))
     cluster.convert_layout("ring")

@@ -25,6 +25,7 @@ from tests.support.waiting import wait_until
 
 RECORDS = 60
 LAST_WITHOUT_SUMMARY = RELEASES[NAMES.index(FIRST_WITH_SUMMARY) - 1]
+LAST_WITHOUT_LAYOUTS = RELEASES[NAMES.index(FIRST_WITH_LAYOUTS) - 1]
 
 
 def put_and_kill(cluster: RunningCluster, keys: range, value: str) -> None:
@@ -33,7 +34,9 @@ def put_and_kill(cluster: RunningCluster, keys: range, value: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LAST_WITHOUT_SUMMARY, *SUPPORTED], ids=lambda path: path.name)
+@pytest.mark.parametrize(
+    "release", [LAST_WITHOUT_SUMMARY, LAST_WITHOUT_LAYOUTS, *SUPPORTED], ids=lambda path: path.name
+)
 def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     release: Path, source_of: Callable[[Path], Path], tmp_path: Path
 ) -> None:

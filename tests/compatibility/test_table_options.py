@@ -9,7 +9,7 @@ from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.wire.messages import TableAnswer, TableSet
 from tests.compatibility.old_writer import write_keys
-from tests.compatibility.release_order import FIRST_WITH_LAYOUTS, SUPPORTED, is_at_least
+from tests.compatibility.release_order import SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.table_options import restore_options, table_at
@@ -28,8 +28,6 @@ def test_rolled_back_node_does_not_reset_an_unknown_option(release, source_of, t
         a, b = cluster.processes.values()
         cluster.start()
         cluster.wait_until_ready()
-        if not is_at_least(release, FIRST_WITH_LAYOUTS):
-            cluster.convert_layout("ring")
         with cluster.connect() as client:
             restore_options(client, "default", OPTIONS)
         assert b.stop() == 0

@@ -40,7 +40,7 @@ def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
         start_old_nodes_and_write("ab", "first")
         with pytest.raises(kvorum.NoNodeReachable) as refusal:
             kvorum.connect(a.address, timeout_seconds=60)
-        assert_mentions(str(refusal.value), a.address, "0.5.0", ADVICE)
+        assert_mentions(str(refusal.value), a.address, "0.6.0", ADVICE)
         join = ["--join", a.address, "--listen", f"127.0.0.1:{port + 2}", "--engine", "memory"]
         command = [*KVORUM, "serve", "--name", "c", *join]
         joined = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -584,10 +584,10 @@ def use_bulk_deletes_and_layouts(shell: CommandLine, nodes: str, ask: Any) -> No
         ask("put", key, "x")
     assert ask("delete", "--prefix", "old/", "--yes")["keys"] == 2
     assert ask("delete", "--stdin", "--yes", given="listed\n")["keys"] == 1
-    assert ask("status")["nodes"]["a"]["layout"] == "ring"
+    ask("convert-layout", "a", "--to", "table")
+    assert ask("status")["nodes"]["a"]["layout"] == "table"
     for words in (
-        # The command would refuse, because one node of this cluster runs an earlier release.
-        ("convert-layout", "a", "--to", "table", "--nodes", nodes, "-N", nodes, "--json", "--help"),
+        ("convert-layout", "--to", "ring", "-N", nodes, "--help"),
         ("remove", "b", "--lost", "--ignore-disk-space", "--help"),
         ("simulate", "--layouts", "--help"),
     ):

@@ -192,9 +192,9 @@ def test_manifests_with_member_script_are_upgraded_in_place(cluster: Installatio
         assert client.table("default").get("key").value == b"kept"
 
 
-def test_running_release_of_chart_0_5_0_is_upgraded(cluster: Installation) -> None:
+def test_running_release_of_chart_0_6_0_is_upgraded(cluster: Installation) -> None:
     """The old pods run the old source code."""
-    old = cluster.check_out("3f3b308")
+    old = cluster.check_out("130550c")
     chart = old / "deploy" / "helm" / "kvorum"
     file, anchor = chart / "templates" / "_definitions.tpl", "- {name: POD_UID"
     old_code = f"- {{name: PYTHONPATH, value: {old / 'src'}}}\n{anchor}"

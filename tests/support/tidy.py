@@ -35,7 +35,7 @@ RELEASE_NAMES = (
     "0.7.0",
 )
 # The releases whose nodes can run in one cluster with current nodes.
-SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.5.0") :]
+SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.6.0") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (

@@ -60,7 +60,7 @@ OP_CROSS_REGION_PUT: Final = 8
 
 # Flag of a batch: the sender wants a second acknowledgment (sync ack) once the writes are on disk.
 WANTS_SYNC_ACK: Final = 1
-# Nodes of 0.5.0 may also set the flag 2, which allows a delayed response. It is ignored.
+# The flag 2 of a batch is retired, and must not be reused.
 # Flag of a response: the receiver will not send the requested acknowledgment that the writes are on
 # disk.
 NO_SYNC_ACK: Final = 1

@@ -12,9 +12,10 @@ from kvorum.wire.messages import Hello, Message, Welcome
 
 # Completes a sentence whose subject is a node for which ``is_supported_node`` is false.
 UNSUPPORTED_RELEASE: Final = (
-    "runs a kvorum release older than 0.5.0, which is too old for this release. To "
+    "runs a kvorum release older than 0.6.0, which is too old for this release. To "
     "upgrade, stop all nodes, and then start them with the new release, which keeps their data. "
-    "Until then, use the old release for all nodes and clients (see docs/operate/upgrade.md)"
+    "From 0.5.0, you can avoid that outage by upgrading to 0.7.0 first. Until then, use the old "
+    "release for all nodes and clients (see docs/operate/upgrade.md)"
 )
 
 # The message that each flag of ``Welcome`` announces. The tags are given as numbers, because
@@ -33,12 +34,12 @@ _FLAGS: Final = {
 
 
 def is_supported_node(greeting: Hello | Welcome) -> bool:
-    """Return whether the node that sent a handshake message runs 0.5.0 or a later release.
+    """Return whether the node that sent a handshake message runs 0.6.0 or a later release.
 
     The oldest releases are recognized by fields that they do not set.
     """
     has_fields = greeting.array_scans if isinstance(greeting, Hello) else bool(greeting.handles)
-    too_old = ("kvorum 0.2.", "kvorum 0.3.", "kvorum 0.4.", "kvorum 0.5.0.dev")
+    too_old = ("kvorum 0.2.", "kvorum 0.3.", "kvorum 0.4.", "kvorum 0.5.", "kvorum 0.6.0.dev")
     return has_fields and not greeting.software.startswith(too_old)
 
 

@@ -1,4 +1,4 @@
-"""Vector search on real nodes: with a failed node, without NumPy, and beside an earlier release."""
+"""Vector search on real nodes: with a failed node, and without NumPy."""
 
 import os
 import signal
@@ -10,8 +10,6 @@ import boto3
 import pytest
 
 from tests.compatibility.features import ANY_LOGIN
-from tests.compatibility.release_order import release_named
-from tests.compatibility.sources import extract_source
 from tests.support.fakes.dynamodb import refused, table
 from tests.support.fakes.vectors import NAME, found, item, search_request, vector_index
 from tests.support.mentions import assert_mentions
@@ -84,17 +82,3 @@ def test_cluster_without_numpy_says_what_to_install(tmp_path):
 
             names = {"ExpressionAttributeNames": {"#k": "key"}}
             assert_mentions(refused(search_all_keys), "Node b", "kvorum[vector]")
-
-
-def test_vector_index_is_refused_while_a_member_runs_an_earlier_release(tmp_path):
-    extract_source(release_named("0.5.0"), tmp_path)  # The last without vector search.
-    with (
-        running_cluster(
-            2, partitions=4, dynamodb=True, prepare=with_path(tmp_path, "b")
-        ) as cluster,
-        api_of(cluster, "a") as api,
-    ):
-        assert_mentions(refused(api.create_table, **CREATION), "ValidationException", "first: b")
-        api.create_table(**table(NAME, "id"))
-        updates = [{"Create": vector_index()}]
-        assert "first: b" in refused(api.update_table, TableName=NAME, VectorIndexUpdates=updates)

@@ -52,11 +52,13 @@ def test_node_announces_its_handlers_and_the_flags_that_older_releases_read() ->
     assert unset == ["dynamodb"]
 
 
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0", "0.5.0.dev0", "0.5.0", "0.6.0"])
+@pytest.mark.parametrize(
+    "version", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.5.1", "0.6.0.dev0", "0.6.0", "0.7.0"]
+)
 @pytest.mark.parametrize("has_fields", [False, True])
-def test_nodes_are_supported_from_version_0_5_0(version: str, has_fields: bool) -> None:
+def test_nodes_are_supported_from_version_0_6_0(version: str, has_fields: bool) -> None:
     software = f"kvorum {version} (compiled)"
     hello = Hello(1, 1, ROLE_CONTROL, software=software, array_scans=has_fields)
     welcome = welcome_with(software=software, handles=b"\1" if has_fields else b"")
-    expected = has_fields and version in ("0.5.0", "0.6.0")
+    expected = has_fields and version in ("0.6.0", "0.7.0")
     assert is_supported_node(hello) == is_supported_node(welcome) == expected

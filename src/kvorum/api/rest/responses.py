@@ -204,8 +204,8 @@ def answer_get(
         )
     etag = value_etag(context, value)
     if condition is not None and etag_matches(condition, older := _hashed_etag(context, dot)):
-        # Compatibility with 0.5.0: its nodes derive the ETag from the dot. A long poll that
-        # alternates between old and new nodes would otherwise never wait.
+        # Compatibility with clients of 0.5.0: they may have kept an ETag that its nodes derived
+        # from the dot. It must still match, so that an unchanged value is not reported as new.
         etag = etag if etag_matches(condition, etag) else older
     return _answer_one(context, etag, content_type, value, clock, readers, condition)
 

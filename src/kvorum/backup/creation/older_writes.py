@@ -15,7 +15,7 @@ class OlderWriteReports:
         self._has_silent_node = False
 
     def add(self, report: dict[int, bool]) -> None:
-        # Compatibility with 0.5.0: it reports nothing, and may accept the puts of older nodes.
+        # A node reports nothing if no nodes share a machine in its own topology, for example.
         self._has_silent_node |= not report
         for member, has_no_older_writes in report.items():
             (self._confirmed if has_no_older_writes else self._doubted).add(member)

@@ -44,7 +44,7 @@ def convert_layout(
     with connect_to(nodes) as client:
         client.learn_topology()
         if layout == Layout.TABLE:
-            _check_upgraded(client.statuses())
+            _check_reachable(client.statuses())
         # Nodes can join or get new disks meanwhile, so each round looks at all of them again.
         while names := _next_machine(client, layout, name):
             _convert(client, names, layout)
@@ -55,16 +55,11 @@ def convert_layout(
     out.line(f"ok: {subject} the {layout} layout")
 
 
-def _check_upgraded(statuses: Statuses) -> None:
-    """Refuse to begin while the cluster may be in the middle of an upgrade."""
+def _check_reachable(statuses: Statuses) -> None:
+    """Refuse to begin while a node is unreachable, because it may still run 0.5.0 or earlier."""
     for name, status in statuses.items():
         if isinstance(status, KvorumError):
             raise _unreachable(name, status)
-        if not (status.layout or status.volatile):
-            raise SettingsInvalid(
-                f"node {name} runs {status.software}, which has only the ring layout. Nothing was "
-                "converted. Upgrade all nodes first"
-            )
 
 
 def _unreachable(name: str, error: KvorumError) -> NotNow:
@@ -74,8 +69,7 @@ def _unreachable(name: str, error: KvorumError) -> NotNow:
 
 
 def _is_done(status: StatusAnswer, layout: str) -> bool:
-    # Nodes of earlier releases report no layout.
-    has_layout = status.volatile or (status.layout or Layout.RING) == layout
+    has_layout = status.volatile or status.layout == layout
     return has_layout and status.converted_percent < 0
 
 

@@ -225,8 +225,8 @@ class RefillSurvey:
         return sorted({tuple(sorted(set(entry.owners) - {self._me})) for entry in shared})
 
     def _sources(self, responses: dict[int, RefillResponse]) -> Sources:
-        # Compatibility with 0.5.0: its nodes do not identify their stores, so they are no
-        # sources, and the old files are kept if a partition has no other owner.
+        # A member whose own files are damaged identifies no store, so it is not a source. The old
+        # files are kept if a partition has no other owner.
         known = {
             member: Source(
                 member, start.store_id.hex(), start.start_count, start.nonce.hex(), one.corrupt_rows

@@ -95,7 +95,6 @@ class WaitQuery(LongPoll, tag=150):
     wait_ms: int = 0  # The maximum time to wait. The node may respond earlier.
     # If the key is a lock, the id of the acquisition that waits for it. An owner of the key then
     # ignores ``mark``, and responds at this waiter's turn (``features/locks/lock_line.py``).
-    # Nodes up to 0.5.0 ignore this field and the following ones.
     waiter: str = ""
     waited_ms: int = 0  # How long the acquisition has been waiting.
     # Whether the client has just released the lock, and has not read it since.

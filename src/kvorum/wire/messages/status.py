@@ -303,7 +303,7 @@ class StatusAnswer(ClientAnswer, tag=30):
     restrictions: list[Restriction] | None = None
     disk_shared_with: list[str] = []  # The other nodes on this node's file system.
     # The layout that the records have or are being converted to: "table", "ring", or "undecided" on
-    # a new disk. It is empty on a volatile node, and on a node that has only the ring layout.
+    # a new disk. It is empty on a volatile node.
     layout: str = ""
     converted_percent: int = -1  # The progress of a conversion, or -1 if there is none.
     conversion_obstacle: str = ""  # Why the conversion is paused.

@@ -121,7 +121,7 @@ def test_long_poll_with_the_etag_of_a_put_that_left_siblings_returns_them(client
     assert reply.status == 300
 
 
-def test_long_poll_waits_with_the_etag_from_an_older_node(client: Client) -> None:
+def test_long_poll_waits_with_an_etag_that_a_client_has_kept_from_0_5_0(client: Client) -> None:
     client.ask("PUT", f"{KEY}?durability=none", b"book")
     batch = b'{"requests": [{"op": "get", "key": "alice"}]}'
     results = client.ask("POST", "/tables/default/batch", batch, Content_Type="application/json")

@@ -83,7 +83,7 @@ def test_node_of_an_unsupported_release_is_refused_in_both_directions() -> None:
         hello_from_member_2(software="kvorum 0.2.0.dev0 (compiled)")
     )
     assert isinstance(response, Reject)
-    terms = ("0.5.0", "stop all nodes", "upgrade.md")
+    terms = ("0.6.0", "stop all nodes", "0.7.0 first", "upgrade.md")
     assert response.code == "version"
     assert_mentions(response.text, "node b", *terms)
     older = msgspec.structs.replace(welcome, software="kvorum 0.2.0.dev0 (compiled)")

@@ -768,7 +768,6 @@ class Catalog:
             [call.scan_request(settings.id, prefix, prefix + b"\0", False)]
         )
         assert payload is not None
-        # Compatibility with 0.5.0: its leaders send no hash, so the result is 0.
         return decode_scan_result(payload).leaf_hash
 
     def size_of(self, name: str) -> tuple[int, int]:

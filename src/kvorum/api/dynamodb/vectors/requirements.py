@@ -24,17 +24,12 @@ def is_single_node(core: Core) -> bool:
 def check_cluster(core: Core) -> None:
     """Raise ``Failure`` unless a vector index may be created.
 
-    An earlier release would neither maintain the index nor keep its definition.
+    A release before 0.6.0 would neither maintain the index nor keep its definition.
     """
     others = [member for member in core.ring.topology.members if member.id != core.me]
     features = core.peer_features
     # A member that is connected only on demand may have been upgraded since its last handshake.
     connected = [member for member in others if member.id not in core.env.on_demand]
-    if outdated := [one.name for one in connected if features.lacks(one.id, VectorQuery)]:
-        raise invalid(
-            "A vector index cannot be created yet, because some nodes run a release without vector"
-            f" search. Upgrade these nodes first: {', '.join(outdated)}"
-        )
     if unknown := [one.name for one in connected if not features.handles(one.id, VectorQuery)]:
         raise Failure(
             "ServiceUnavailable",
