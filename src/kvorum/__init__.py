@@ -10,7 +10,7 @@ A failed request raises a subclass of ``KvorumError``. Indexing a table with a k
 raises ``KeyError``.
 """
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 import os
 from importlib import import_module
