@@ -32,6 +32,7 @@ COMMITS = {
     "0.5.0": "3f3b308e8f76677c225077318895945da731879a",
     "0.6.0": "130550c96b2ab351c272d0e51bd803647d28ad4f",
     "0.7.0": "e555b3d6010b53c5131c73a1c69a1540cdd3b544",
+    "0.8.0": "89288fac5226254d6ddf723e2e516b3656d7b6b7",
 }
 NAMES = tuple(COMMITS)
 # The first release that stores a summary of the records with each flush.

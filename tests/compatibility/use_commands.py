@@ -78,6 +78,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         use_bulk_deletes_and_layouts(shell, nodes, ask)
     if "kvorum dynamodb check" in offered:
         use_test_commands(shell)
+    if "kvorum secure balancer" in offered:
+        use_balancer_and_compare_options(shell)
     start_nodes(shell, cluster)
 
 
@@ -605,6 +607,24 @@ def use_test_commands(shell: CommandLine) -> None:
         ("dynamodb", "check", *node, *findings),
         ("trigger", "ship", "--allow-no-result"),
         ("simulate", "--snapshots"),
+    ):
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_balancer_and_compare_options(shell: CommandLine) -> None:
+    """Create a load balancer's certificate, and parse the options that need other services."""
+    file = str(shell.folder / "cluster.pem")
+    result = shell.run("secure", "balancer", file, "--host", "db.example", "--days", "30", "--json")
+    assert result.code == 0, result
+    assert "BEGIN CERTIFICATE" in (shell.folder / "balancer.pem").read_text()
+    source = ("--source", "http://127.0.0.1:8000", "--source-profile", "old")
+    target = ("--target", "http://127.0.0.1:8001", "--target-profile", "new")
+    limits = ("--rate", "100", "--wait", "1", "--limit", "5", "--json")
+    for words in (
+        ("dynamodb", "compare", "orders", *source, *target, "--target-table", "copy", *limits),
+        ("dynamodb", "check", "--fail-on-unproved"),
+        *(("trigger", "ship", "--on-failure", action) for action in ("dead-letter", "wait")),
     ):
         result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)

@@ -104,6 +104,9 @@ def use_data_port(api: Api, offered: Promises) -> None:
         use_seats(api)
     if "X-Kvorum-After:" in offered[f"GET {KEY}"]:
         use_known_writes(api)
+    if "?lastEventId" in offered.get("GET /tables/{table}/changes", ()):
+        resumed = {"wait": "0", "lastEventId": ""}
+        api.ask("GET /tables/{table}/changes", place={"table": "http-atomic"}, query=resumed)
 
     for number in range(3):
         api.ask(
@@ -321,6 +324,9 @@ def use_administration_port(api: Api, offered: Promises) -> None:
         use_element_editor(api)
     if "GET /api/top" in offered:
         assert len(api.ask("GET /api/top", query={"seconds": "1", "limit": "3"}).json()["keys"]) < 4
+    if "GET /metrics/targets" in offered:
+        groups = api.ask("GET /metrics/targets").json()
+        assert sum(len(group["targets"]) for group in groups) == 3
     if "GET /api/consumers" in offered:
         assert isinstance(api.ask("GET /api/consumers").json(), list)
     for path in (

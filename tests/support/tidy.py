@@ -33,6 +33,7 @@ RELEASE_NAMES = (
     "0.5.0",
     "0.6.0",
     "0.7.0",
+    "0.8.0",
 )
 # The releases whose nodes can run in one cluster with current nodes.
 SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.6.0") :]
