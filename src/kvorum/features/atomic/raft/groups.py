@@ -73,11 +73,11 @@ class RaftGroups:
     """This node's replicas of all Raft groups. There is one group for each partition."""
 
     __slots__ = (
-        "_busy_until", "_core", "_deferral_timer", "_deferring", "_has_timed_terms", "_known_terms",
-        "_remote_logs", "_reported_terms", "_started_at", "_stored_states", "active_leaders",
-        "active_logs", "conditions", "cross_checks", "env", "leaders", "logs", "may_defer", "me",
-        "primary_region", "replaced_records", "replica_sets", "retention", "ring", "state_machine",
-        "when_durable",
+        "_busy_until", "_core", "_deferral_timer", "_deferring", "_has_timed_terms",
+        "_ignored_terms", "_known_terms", "_remote_logs", "_reported_terms", "_started_at",
+        "_stored_states", "active_leaders", "active_logs", "conditions", "cross_checks", "env",
+        "leaders", "logs", "may_defer", "me", "primary_region", "replaced_records", "replica_sets",
+        "retention", "ring", "state_machine", "when_durable",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -103,6 +103,8 @@ class RaftGroups:
         self._stored_states: dict[int, bytes] = {}
         # The highest terms that other members have reported for those logs.
         self._reported_terms: dict[int, int] = {}
+        # The highest terms that were reported for logs which this node seemed never to have had.
+        self._ignored_terms: dict[int, int] = {}
         # Every partition that has a log on this node, with the log's term when it was loaded.
         self._known_terms: dict[int, int] = {}
         # For each partition that has no Raft log on this node, the other members that have reported
@@ -527,10 +529,7 @@ class RaftGroups:
         for partition, term in report.terms:
             if not 0 <= partition < self.ring.partitions:
                 continue
-            if (
-                not self.primary_region.is_here
-                or core.partitions.get(partition).role < ReplicaRole.PENDING
-            ):
+            if not self._has_replica(partition):
                 # Remember that the log exists, in case the partition moves to this node later.
                 self._remote_logs.setdefault(partition, {})[member] = None
                 continue
@@ -540,7 +539,8 @@ class RaftGroups:
                 and not self.is_future_owner(partition, member)
             ):
                 # This node has all of the partition's records, which shows that its disk was not
-                # replaced. It therefore cannot have lost the partition's Raft log.
+                # replaced. It can have lost the Raft log only in a rollback that is still unknown.
+                self._ignored_terms[partition] = max(term, self._ignored_terms.get(partition, 0))
                 continue
             state = self._stored_states.get(partition, b"")
             if is_slow_to_open and is_stored_as_voting(state):
@@ -551,6 +551,10 @@ class RaftGroups:
             else:
                 self._on_term_reported(self.open(partition), term)
 
+    def _has_replica(self, partition: int) -> bool:
+        role = self._core.partitions.get(partition).role
+        return self.primary_region.is_here and role >= ReplicaRole.PENDING
+
     def _on_term_reported(self, log: RaftLog, term: int) -> None:
         if not log.is_voting:
             self.enter_term(log, term)
@@ -558,13 +562,21 @@ class RaftGroups:
     def on_data_lost(self, partitions: list[int] | None = None) -> None:
         """Make replicas non-voting, because the disk may have lost acknowledged entries.
 
-        If ``partitions`` is None, this applies to all partitions.
+        If ``partitions`` is None, this applies to all partitions. That includes the logs which
+        only other members have, because a restored snapshot can be older than a log.
         """
         for partition in list(self._known_terms) if partitions is None else partitions:
             log = self.find(partition)
             if log is not None:
                 log.become_non_voting()
                 self.step_down(log)
+        if partitions is None:
+            ignored, self._ignored_terms = self._ignored_terms, {}
+            for partition, term in ignored.items():
+                if self._has_replica(partition):
+                    log = self.open(partition)
+                    log.become_non_voting()
+                    self.enter_term(log, term)
 
     def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:
         """Discard the unapplied entries that this node may have computed from misread records.

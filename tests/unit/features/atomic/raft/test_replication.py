@@ -152,6 +152,17 @@ def test_replica_that_lost_data_votes_only_after_catching_up_with_leader() -> No
     assert log.is_voting
 
 
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_log_reported_before_a_rollback_is_detected_counts_as_lost(is_rolled_back) -> None:
+    harness, _ = follower()
+    groups, partition, term = harness.node.feature(AtomicTables).groups, 1, 7 << 16 | 2
+    harness.node.on_control(2, RaftTerms([(partition, term)]))
+    if is_rolled_back:
+        groups.on_data_lost()
+    log = groups.open(partition)
+    assert (log.is_voting, log.term) == ((False, term) if is_rolled_back else (True, 0))
+
+
 def test_uninitialized_replica_votes_in_first_election_only_after_anti_entropy() -> None:
     harness, log = follower()
     claim = RequestVote(
