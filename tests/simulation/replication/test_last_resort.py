@@ -183,6 +183,38 @@ def test_write_that_was_refused_without_an_offer_still_waits_for_a_stuck_one():
         assert [client.table("t")[key] for key in keys] == [b"29"] * len(keys)
 
 
+@pytest.mark.parametrize("resolution", ["siblings", "map"])
+def test_write_does_not_overtake_one_that_is_searching_for_a_quorum(resolution):
+    """Otherwise the earlier write reaches a node with a quorum last, and replaces the newest."""
+
+    async def store(client, key, number):
+        if resolution == "map":
+            await client.maps("t")[key].change({"x": number})
+        else:
+            await client.table("t").set(key, b"%d" % number)
+
+    async def write():
+        async with kvorum.aconnect(cluster.addresses) as client:
+            await client.table("t").get_many(KEYS)
+            cut_off_from_peers(cluster, "a")
+            await client.runtime.sleep(6_000_000)
+            writes = []
+            for number in range(12):
+                writes += [asyncio.create_task(store(client, key, number)) for key in KEYS]
+                await client.runtime.sleep(20_000)
+            await asyncio.gather(*writes)
+
+    with with_table(resolution) as (cluster, client):
+        asyncio.run(write())
+        cluster._world.network.heal([(1, 2), (2, 1), (1, 3), (3, 1)])
+        cluster.heal()
+        for key in KEYS:
+            if resolution == "map":
+                assert client.maps("t")[key].read() == {"x": 11}
+            else:
+                assert b"11" in client.table("t").get(key).values
+
+
 def test_lone_node_refuses_only_one_write_a_second_and_counts_the_partial_ones():
     with with_table("lww") as (cluster, client):
         cluster.kill("ab")

@@ -17,7 +17,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeConnection
+from kvorum.client.core.partial_reads import is_silent
 from kvorum.client.core.slow_nodes import DELAY_MIN_US
 from kvorum.client.ops.request_state import SENT, State
 from kvorum.client.ops.requests import Put
@@ -88,8 +89,8 @@ def connection_to_follow(put: Put[Any], earlier: Put[Any], now: int) -> NodeConn
     if earlier.expiry and earlier.expiry - connection.clock_offset < now + needed_us:
         return None
     if earlier.retries_by_default and earlier.repeatable:
-        is_silent = now - max(connection.last_received_at, earlier.sent_at) > DELAY_MIN_US
-        if is_silent or earlier.in_doubt:
+        is_delayed = now - max(connection.last_received_at, earlier.sent_at) > DELAY_MIN_US
+        if is_delayed or earlier.in_doubt:
             return None  # The earlier put must remain free to move.
     return None if put.retries_by_default and put.in_doubt else connection
 
@@ -99,7 +100,18 @@ def must_wait(put: Put[Any], earlier: Put[Any], now: int) -> bool:
     if earlier.repeatable or (not put.is_concurrent and _are_sent_together(earlier, put)):
         return True
     connection = earlier.connection
-    return not earlier.in_doubt and (connection is None or _is_usable(connection, put, now))
+    if earlier.in_doubt:
+        return False
+    if connection is None or _is_usable(connection, put, now):
+        return True
+    # A write that is searching for a quorum is not stuck. It will be refused and sent to another
+    # node, where it would replace the writes that had overtaken it.
+    is_searching = (
+        earlier.failures.offered_at > 0
+        or put.failures.offered_at > 0
+        or now - connection.offered_at < QUORUM_FAILURE_PENALTY_US
+    )
+    return is_searching and connection.ready and not is_silent(connection, now)
 
 
 def _are_sent_together(earlier: Put[Any], put: Put[Any]) -> bool:

@@ -78,6 +78,7 @@ class NodeConnection:
         "member",
         "next_address_at",
         "number",
+        "offered_at",
         "opened_at",
         "pause_us",
         "probe_deadline",
@@ -152,6 +153,8 @@ class NodeConnection:
         self.silent_since = 0
         # When the node last refused a request because it could not reach a quorum.
         self.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US
+        # When such a refusal last offered a partial read (``partial_reads.py``).
+        self.offered_at = -QUORUM_FAILURE_PENALTY_US
         self.probed_at = 0  # When the pending liveness probe was sent, or 0 if there is none.
         self.probe_number = 0  # The request number of the pending liveness probe.
         # When to open a second (spare) connection if the liveness probe is still unanswered.

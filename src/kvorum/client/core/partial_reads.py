@@ -67,7 +67,7 @@ class PartialReads:
         offers = {
             connection: offer
             for connection, offer in request.failures.offers.items()
-            if offer and connection.ready and not _is_silent(connection, now)
+            if offer and connection.ready and not is_silent(connection, now)
         }
         most = max(offers.values(), default=0)
         return [connection for connection, offer in offers.items() if offer == most]
@@ -86,7 +86,7 @@ class PartialReads:
             has_refused = other in failures.offers or (
                 other in failures.tried and other not in failures.timed_out
             )
-            is_usable = other.ready and not (other.is_fenced or _is_silent(other, now))
+            is_usable = other.ready and not (other.is_fenced or is_silent(other, now))
             if is_usable and not has_refused and other.member not in routes.remote_members:
                 return True
         return now < failures.offered_at + FAILOVER_WAIT_US and routes.may_be_reached(request)
@@ -102,6 +102,6 @@ class PartialReads:
             connection.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US
 
 
-def _is_silent(connection: NodeConnection, now: int) -> bool:
+def is_silent(connection: NodeConnection, now: int) -> bool:
     """Return whether a node is unreachable, as opposed to distant or briefly stalled."""
     return 0 < (connection.silent_since or connection.awaiting_since) < now - FAILOVER_WAIT_US

@@ -601,9 +601,7 @@ class ClientSession(PendingRequests):
         if connection.hedged_since:
             self.routes.slow.on_hedged_response(connection, self.io.now)
         if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
-            # A late offer must not move keys away from a node whose offer is already in use.
-            if not (offer_of(payload) and self._partial_reads.is_in_use(connection, self.io.now)):
-                connection.quorum_failed_at = self.io.now
+            self._note_missing_quorum(connection, offer_of(payload))
         elif kind == REFUSED and failure_code(payload) == EXPIRED:
             connection.clock_offset = corrected_offset(
                 connection.clock_offset, payload, self.io.now
@@ -638,6 +636,13 @@ class ClientSession(PendingRequests):
             # A topology update may cause this connection to be closed.
             self.updates.learn_from(message)
         request.finish(result)
+
+    def _note_missing_quorum(self, connection: NodeConnection, offer: int) -> None:
+        if offer:
+            connection.offered_at = self.io.now
+        # A late offer must not move keys away from a node whose offer is already in use.
+        if not (offer and self._partial_reads.is_in_use(connection, self.io.now)):
+            connection.quorum_failed_at = self.io.now
 
     def _on_notice(self, connection: NodeConnection, notice: ClientAnswer) -> None:
         """Handle a message that is not a response."""
