@@ -32,7 +32,10 @@ REST_ELEMENT: Final = re.compile(r"\.\.\.([\w$]+),?\s*\}\s*=")
 DELIVERY: Final = re.compile(r"return\b|(?:callback|cb|done|resolve)\(|(?:res|reply)\.")
 # The beginning of a statement that calls a function, and the words in the names of loggers.
 CALL: Final = re.compile(r"(?:await |throw (?:new )?)?([\w$.?]+)\(")
-LOGGER: Final = re.compile(r"log|console|debug|info|warn|trace|print", re.IGNORECASE)
+LOGGER: Final = re.compile(
+    r"(?:(?<![a-z])log|Log)(?:ger|ging)?(?![a-z])|\b(?i:log|logger|console|debug|info|warn|trace)\b"
+    r"|\b(?:debug|warn|trace|print)"
+)
 
 
 class Function(NamedTuple):
