@@ -29,6 +29,8 @@ class ListingChecker:
         self._table = table
         self._r = min(r, world.plan.n)
         self._started_at = world.schedule.now
+        # A node with an older topology can serve a page, and crash before the listing ends.
+        self._agreed_at_start = world.agrees_since(self._started_at)
         self._table_id = b""
         self._rings: list[Ring | None] = []
         self._has_warned = False
@@ -68,7 +70,8 @@ class ListingChecker:
         has_one_ring = ring is not None and all(other is ring for other in self._rings)
         if has_one_ring:
             world.count("listings checked for omissions")
-        has_moved = not (has_one_ring and world.agrees_since(self._started_at))
+        has_one_topology = self._agreed_at_start and world.agrees_since(self._started_at)
+        has_moved = not (has_one_ring and has_one_topology)
         for key, history in world.history.keys.items():
             if table_id_of(key) == self._table_id and self._is_omitted(key) and history.versions:
                 self._check_omitted_key(history, ring or world.ring, has_moved)
