@@ -10,6 +10,7 @@ that move only by default give that up when they are sent together.
 
 The exception is an earlier write that is stuck on an unresponsive node and may not move. Waiting
 for it would make the key unwritable, so a write that the caller makes later counts as concurrent.
+The same holds on a node that lacks a quorum, unless that node offers partial reads.
 """
 
 from __future__ import annotations
