@@ -10,7 +10,8 @@ that move only by default give that up when they are sent together.
 
 The exception is an earlier write that is stuck on an unresponsive node and may not move. Waiting
 for it would make the key unwritable, so a write that the caller makes later counts as concurrent.
-The same holds on a node that lacks a quorum, unless that node offers partial reads.
+A later write can also overtake one that is on a node without a quorum, unless that node has
+offered a partial read (``partial_reads.py``).
 """
 
 from __future__ import annotations
