@@ -32,7 +32,6 @@ nav:
       - Known limitations: limitations.md
       - Glossary: glossary.md
       - Changelog: CHANGELOG.md
-      - Earlier releases: CHANGELOG-archive.md
   - Write an application:
       - Data modeling: data.md
       - Flask and Django: frameworks.md
@@ -62,7 +61,6 @@ nav:
       - Upgrade and rollback: operate/upgrade.md
       - Monitoring: operate/monitor.md
       - Storage engines: operate/engines.md
-      - The layout of records: operate/layout.md
       - Operating systems: operate/systems.md
   - Handle failures:
       - Availability: operate/availability.md
@@ -77,6 +75,7 @@ nav:
       - Python client: reference/python.md
       - HTTP API: reference/http.md
       - DynamoDB API in detail: reference/dynamodb.md
+      - Moves and comparisons in detail: reference/dynamodb-move.md
       - DynamoDB checks in detail: reference/dynamodb-testing.md
       - Failures in detail: reference/failures.md
       - Expiry and clocks: reference/expiry.md

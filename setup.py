@@ -19,10 +19,18 @@ PACKAGE: Final = ROOT / "src" / "kvorum"
 sys.path.insert(0, str(ROOT / "scripts"))
 sys.dont_write_bytecode = True
 
-from backend import is_compilation_wanted  # noqa: E402
+from backend import installable, is_compilation_wanted  # noqa: E402
 
 
-class CompiledDistribution(Distribution):
+class PureDistribution(Distribution):
+    """Requires only the packages that can be installed with this Python."""
+
+    def parse_config_files(self, *arguments: Any, **options: Any) -> None:
+        super().parse_config_files(*arguments, **options)
+        self.install_requires = self.metadata.install_requires = installable(self.install_requires)
+
+
+class CompiledDistribution(PureDistribution):
     """Tags the wheel with this Python version and platform, because it contains compiled code."""
 
     def has_ext_modules(self) -> bool:
@@ -67,7 +75,7 @@ def version() -> str:
 
 
 with TemporaryDirectory() as temporary:
-    arguments: dict[str, Any] = {}
+    arguments: dict[str, Any] = {"distclass": PureDistribution}
     if "bdist_wheel" in sys.argv:
         # Build outside the clone, because the clone may belong to another user and because the next
         # build would pick up stale files.

@@ -34,7 +34,7 @@ session_users = client.table("session_users", values=kvorum.JSON)  # Where a ses
 
 def edit_list(table, key, add=(), remove=()):
     """Change a stored list atomically. The key is deleted when the list becomes empty."""
-    table.update(key, lambda lists: sorted(set(add).union(*lists) - set(remove)) or None)
+    table.update(key, lambda lists: sorted(set(add).union(*lists) - set(remove)) or kvorum.DELETE)
 
 
 def index_session(change):
@@ -61,7 +61,7 @@ def cascade(change):
 def sessions_of(user):
     """Return a user's sessions by id. Each one is checked, because the lookup table can lag."""
     ids = sessions_by_user.get(user).value or []
-    records = zip(ids, sessions.get_many(ids, sloppy=False), strict=True)
+    records = zip(ids, sessions.get_many(ids), strict=True)
     return {id: found.value for id, found in records if found and found.value["user"] == user}
 
 

@@ -2,7 +2,7 @@
 
 pip install "/path/to/kvorum[flask]"
 kvorum up
-flask --app examples/web_flask run
+FLASK_SECRET_KEY=$(openssl rand -hex 32) flask --app examples/web_flask run
 curl --cookie-jar jar --data name=alice http://127.0.0.1:5000/login
 curl --cookie jar http://127.0.0.1:5000/
 """
@@ -14,6 +14,7 @@ import kvorum
 from kvorum.sessions.flask import Sessions
 
 app = flask.Flask(__name__)
+app.config.from_prefixed_env()  # All web servers need the same FLASK_SECRET_KEY.
 # Concurrent requests keep each other's changes.
 app.session_interface = Sessions()
 

@@ -5,6 +5,8 @@
 
 import os
 import re
+import sys
+import sysconfig
 import tomllib
 from pathlib import Path
 from typing import Any, Final
@@ -54,11 +56,19 @@ def compilation_requirements() -> list[str]:
     pins = {project_of(line): line for line in lines if "==" in line}
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     requirements = []
-    for requirement in ["mypy", *project["dependencies"]]:
+    for requirement in ["mypy", *installable(project["dependencies"])]:
         wanted, semicolon, marker = requirement.partition(";")
-        if project_of(wanted) == "lmdb":  # Its engine is compiled even where it is optional.
-            semicolon = marker = ""
         requirements.append(pins.get(project_of(wanted), wanted) + semicolon + marker)
+    return requirements
+
+
+def installable(requirements: list[str]) -> list[str]:
+    """Leave out rocksdict on the Pythons without a wheel that environment markers cannot describe.
+
+    These are free-threaded Pythons, and 32-bit Pythons on a 64-bit kernel.
+    """
+    if sysconfig.get_config_var("Py_GIL_DISABLED") or sys.maxsize < 1 << 32:
+        return [one for one in requirements if project_of(one) != "rocksdict"]
     return requirements
 
 

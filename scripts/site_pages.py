@@ -16,12 +16,10 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 OUTSIDE: Final = (
     "README.md",
     "CHANGELOG.md",
-    "CHANGELOG-archive.md",
     "CONTRIBUTING.md",
     "SECURITY.md",
     "benchmarks/README.md",
     "deploy/README.md",
-    "deploy/early-builds.md",
 )
 INDEX: Final = "contents.md"  # The path of ``docs/README.md``, because the README is the home page.
 LINK: Final = re.compile(r"\[([^\[\]]*)\]\((?!https?://)([^)\s#]+)(#[^)\s]*)?\)")

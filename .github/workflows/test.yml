@@ -59,8 +59,13 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make demo PYTHON=python
-      - run: make test PYTHON=python STAGES="unit slow simulation smoke"
-      - run: .venv/bin/python -m pytest -n 2 --dist loadfile -m "not long" --ignore tests/cluster/test_smoke.py tests/{cluster,conformance,compatibility,docs}
+      # The other stages need rocksdict, which has no wheel for Python 3.15.
+      - if: matrix.python == '3.15'
+        run: make test PYTHON=python STAGES="simulation smoke"
+      - if: matrix.python != '3.15'
+        run: make test PYTHON=python STAGES="unit slow simulation smoke"
+      - if: matrix.python != '3.15'
+        run: .venv/bin/python -m pytest -n 2 --dist loadfile -m "not long" --ignore tests/cluster/test_smoke.py tests/{cluster,conformance,compatibility,docs}
 
   # Nodes do not run on Windows, and the test suite needs them, so it has its own small suite.
   windows:

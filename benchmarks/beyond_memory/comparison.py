@@ -86,7 +86,6 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     setup = {
         "data": plan.data_set,
         "engine": plan.engine,
-        "layout": plan.layout,
         "records": full.records,
         "files_mb": round(full.file_bytes / 1e6),
         "memory_mb": plan.memory_megabytes,
@@ -107,7 +106,6 @@ def command(
         str, typer.Option(help="native (500 bytes), small (32 bytes) or items (DynamoDB, 2 kB).")
     ] = Plan().data_set,
     engine: Annotated[str, typer.Option(help="lmdb or rocksdb.")] = Plan().engine,
-    layout: Annotated[str, typer.Option(help="table or ring.")] = Plan().layout,
     only: Annotated[list[str] | None, typer.Option(help="Select a step. Repeatable.")] = None,
     is_compiled: IsCompiled = False,
     build: Build = None,
@@ -118,10 +116,8 @@ def command(
         raise typer.BadParameter(f"it must be one of {', '.join(DATA_SETS)}", param_hint="--data")
     if engine not in ("lmdb", "rocksdb"):
         raise typer.BadParameter("it must be lmdb or rocksdb", param_hint="--engine")
-    if layout not in ("table", "ring"):
-        raise typer.BadParameter("it must be table or ring", param_hint="--layout")
     steps = tuple(step for step in STEPS if not only or step in only)
     require_some(steps, only or ())
     with running_build(build, is_compiled):
-        plan = Plan(records, memory_megabytes, data, engine, steps, layout=layout)
+        plan = Plan(records, memory_megabytes, data, engine, steps)
         run(plan, Console(), results)

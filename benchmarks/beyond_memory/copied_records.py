@@ -25,14 +25,14 @@ from kvorum.model.key_hashing import (
 from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, partition_key_of, with_local_dot
 from kvorum.protocol.replicas.record_summary import update_summary
-from kvorum.server.disk.datadir import STORE_FOLDER, used_folder
+from kvorum.server.disk.datadir import used_folder
 from kvorum.server.disk.engine_registry import open_engine
+from kvorum.server.disk.folders import STORE_FOLDER
 from kvorum.server.disk.stored_node import stored_identity
 from kvorum.storage.engine import SCAN_BYTES, Rows
 from kvorum.storage.expected_rows import SECTION
 from kvorum.storage.identity import CHECKPOINT_FILE
 from kvorum.storage.layout import RecordLayout
-from kvorum.storage.store import load_layout
 from kvorum.storage.summary import Changes, RecordChange, Summary, SummaryReplay, SummaryWriter
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
 
@@ -56,7 +56,7 @@ class _StoppedNode:
         self.folder = used_folder(directory, identity.engine)
         self.engine = open_engine(identity.engine, str(self.folder), "")
         buffer = WriteBuffer(self.engine)
-        load_layout(buffer, identity)
+        buffer.layout.load()
         self.layout = buffer.layout
         replay = SummaryReplay(buffer, 0)
         replay.read_summary([self._nonce])

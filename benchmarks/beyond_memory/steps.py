@@ -52,7 +52,6 @@ class Plan(NamedTuple):
     steps: tuple[str, ...] = STEPS
     requests: int = 5000  # The number of gets, of missed writes, and of the small table's records.
     partitions: int = DEFAULT_PARTITIONS
-    layout: str = "table"
     sample_seconds: float = 30  # How long idle nodes and the verification are observed.
     join_seconds_max: float = 600
 
@@ -97,11 +96,8 @@ class Run:
 
     def load(self, on_progress: Callable[[str], None]) -> None:
         """Create the records, and restart the nodes under their limits, with a cold cache."""
-        layout, nodes = self._plan.layout, self._nodes
+        nodes = self._nodes
         everyone = nodes.running
-        for node in everyone:
-            self._client.convert_layout(node.name, layout)
-            nodes.wait_for(node, lambda one: one.layout == layout and one.converted_percent < 0)
         self._data.create()
         self._client.create_table("small", resolution="lww")
         small = {f"key {number}": os.urandom(200) for number in range(self._plan.requests)}

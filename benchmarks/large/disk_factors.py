@@ -31,8 +31,8 @@ from benchmarks.large.data_kinds import KINDS, Items, Values
 from benchmarks.requests.dynamodb_client import Servers
 from kvorum.local.child_processes import LocalCluster, NodeProcess
 from kvorum.model.keyspace import KEY_SUMMARY, SPACE_LOG
-from kvorum.server.disk.datadir import engine_folder
 from kvorum.server.disk.engine_registry import open_engine
+from kvorum.server.disk.folders import engine_folder
 from kvorum.storage.engine import Engine
 from kvorum.testing.processes import running
 

@@ -99,7 +99,7 @@ def programs(client: kvorum.Client) -> Programs:
         profiles.get(str(number % USERS), after=cookie)
 
     def merge_notes(number: int) -> None:
-        notes.put(str(number % USERS), [f"line {number % 7}"])
+        notes.put(str(number % USERS), [f"line {number % 7}"], context=None)
         notes.update(str(number % USERS), page.merge)
 
     return {

@@ -18,6 +18,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient
@@ -26,11 +27,6 @@ from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.storage.engines.lmdb import LmdbEngine
-
-try:
-    from kvorum.base.config import NodeConfig
-except ModuleNotFoundError:  # The baseline is release 0.6.0.
-    from kvorum.config import NodeConfig
 
 VALUE: Final = b"v" * 200
 RECORDS: Final = 100_000
@@ -122,7 +118,6 @@ class FlushedNodes:
             n=3,
             partitions=1024,
             tables=(TablePlan("default", 2, 2, Durability.ONE),),
-            table_layout=True,
             freeze_bytes=config.flush_bytes,
             limit_bytes=config.overlay_bytes_max,
             delay=100,

@@ -3,7 +3,8 @@
 #   ./scale 5                            # Add two nodes. ./scale 3 removes them again.
 # Each node has its own volume, so stop, restart, down and up keep the data. Only
 # `docker compose down --volumes` deletes it.
-# This file alone has no TLS and no authentication. tls.yaml adds both.
+# The nodes require TLS and authentication. The cluster file is created once, in the volume `founding`.
+# Commands that you run with `docker compose exec first kvorum ...` use it, and so have administrator rights.
 name: kvorum
 
 x-node: &node
@@ -14,6 +15,8 @@ x-node: &node
   stop_grace_period: 60s
   depends_on:
     found: {condition: service_completed_successfully}
+  environment:
+    KVORUM_SECURE: /founding/cluster.pem
   # Each node is named after its host name. A node that is not in the topology file joins the cluster.
   entrypoint:
     - sh
@@ -26,19 +29,21 @@ x-node: &node
     - --data=/var/lib/kvorum/node
     - --admin=127.0.0.1:7490
     - --http=0.0.0.0:7480
-    - --allow-insecure-network
+    - --secure=/founding/cluster.pem
 
 services:
-  found: # Writes the initial topology on the first start, and then exits.
+  found: # Writes the cluster file and the initial topology on the first start, and then exits.
     <<: *node
     build: {context: ../.., dockerfile: deploy/Containerfile}
     pull_policy: missing
     restart: "no"
     depends_on: {}
+    environment: {}
     entrypoint:
       - sh
       - -c
       - >-
+        test -e /var/lib/kvorum/cluster.pem || kvorum secure init /var/lib/kvorum/cluster.pem || exit;
         test -e /var/lib/kvorum/topology.json || { kvorum init /var/lib/kvorum/new.json --force
         --node=first=first:7401 --node=second=second:7401 --node=third=third:7401 &&
         mv /var/lib/kvorum/new.json /var/lib/kvorum/topology.json; }

@@ -54,7 +54,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} nodes are unreachable"
-          action: "Some keys may have lost their quorum. Run kvorum status to see which tables are affected, and restart the nodes."
+          action: "Reads of some keys may fail, even if writes succeed. Run kvorum status to see which tables are affected, and restart the nodes."
           runbook: docs/operate/alerts.md#kvorumtwonodesdown
 
       - alert: KvorumNoTargets

@@ -10,7 +10,7 @@ A failed request raises a subclass of ``KvorumError``. Indexing a table with a k
 raises ``KeyError``.
 """
 
-__version__ = "0.8.0"
+__version__ = "0.9.0.dev0"
 
 import os
 from importlib import import_module
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
         Map,
         Set,
     )
-    from kvorum.client.arguments import JSON, TEXT, Codec
+    from kvorum.client.arguments import DELETE, FOREVER, JSON, TEXT, Codec, Delete
     from kvorum.client.async_client import AsyncClient, AsyncTable
     from kvorum.client.async_feed import AsyncChangeFeed
     from kvorum.client.changes import Change
@@ -75,7 +75,7 @@ if TYPE_CHECKING:
 
     # The type of ``found`` is declared here, because ``Found`` depends on ``errors.py``.
     class Conflict(errors.Conflict):
-        """The condition of a write to an atomic table does not hold, so nothing was written."""
+        """The condition of a write does not hold, so nothing was written."""
 
         found: Found[Any]  # The current state of the key.
 
@@ -104,7 +104,9 @@ _LAZY_IMPORTS: Final = {
         ("AsyncCounter", "AsyncElementTable", "AsyncMap", "AsyncSet"),
         "kvorum.client.api.crdt_types",
     ),
-    **dict.fromkeys(("JSON", "TEXT", "Codec"), "kvorum.client.arguments"),
+    **dict.fromkeys(
+        ("DELETE", "FOREVER", "JSON", "TEXT", "Codec", "Delete"), "kvorum.client.arguments"
+    ),
     **dict.fromkeys(("Ack", "Found", "Sibling", "Stored"), "kvorum.client.results"),
     **dict.fromkeys(
         ("AsideCopy", "LocalCopy", "TableDescription"), "kvorum.client.inspection_results"
@@ -255,6 +257,8 @@ def _spans(tracing: object) -> "Spans | None":
 
 
 __all__ = [
+    "DELETE",
+    "FOREVER",
     "JSON",
     "TEXT",
     "Ack",
@@ -278,6 +282,7 @@ __all__ = [
     "Conflict",
     "ConsumerDescription",
     "Counter",
+    "Delete",
     "ElementTable",
     "Follower",
     "Found",

@@ -20,6 +20,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 import kvorum
+from kvorum.client.arguments import FOREVER
 from kvorum.client.listing import Listing
 from kvorum.client.own_table import recreating_table
 from kvorum.client.sync_client import Client, Table
@@ -198,7 +199,7 @@ class KvorumCache(BaseCache):
         ttl_seconds = self._ttl_seconds(timeout)
         if ttl_seconds == 0:
             return self.delete(key, version)
-        return self._table.touch(self._key(key, version), ttl_seconds) is not None
+        return self._table.touch(self._key(key, version), ttl_seconds or FOREVER) is not None
 
     @recreating_table
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:

@@ -20,7 +20,7 @@ from benchmarks.beyond_memory import steps as memory_steps
 from benchmarks.harness.clusters import limit_cluster
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.results import ROOT
-from benchmarks.maintenance import continuous_backup_costs, layouts, long_history
+from benchmarks.maintenance import continuous_backup_costs, long_history
 from benchmarks.maintenance import small_table as beside
 from benchmarks.requests import clients, dynamodb_costs, dynamodb_throughput, instructions, macro
 from benchmarks.requests.many_nodes import accounting
@@ -122,16 +122,14 @@ def test_many_nodes_benchmark_runs_each_control_experiment(
 
 
 @requires("linux")
-@pytest.mark.parametrize(
-    ("data_set", "engine", "layout"), [("small", "rocksdb", "table"), ("items", "lmdb", "ring")]
-)
+@pytest.mark.parametrize(("data_set", "engine"), [("small", "rocksdb"), ("items", "lmdb")])
 def test_beyond_memory_benchmark_runs_every_step(
-    data_set: str, engine: str, layout: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    data_set: str, engine: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(memory_nodes, "SETTLE_SECONDS_MAX", 0.0)
     monkeypatch.setattr(memory_steps.Plan, "flush_bytes", 1 << 20)
     plan = memory_steps.Plan(
-        5000, 0, data_set, engine, requests=50, partitions=16, layout=layout, sample_seconds=1
+        5000, 0, data_set, engine, requests=50, partitions=16, sample_seconds=1
     )
     rows = beyond_memory.run(plan, Console(quiet=True), tmp_path)
 
@@ -144,14 +142,6 @@ def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
 
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
     assert [row["read by"] for row in rows] == ["Scan", "keys", "export", "drop"]
-    assert all(row["ratio"] > 0 for row in rows)
-
-
-def test_layouts_benchmark_measures_each_step(tmp_path: Path):
-    plan = layouts.Plan(tables=(12,), records=600, requests=10, rounds=1, quiet_seconds=0.2)
-    rows = layouts.run(plan, Console(quiet=True), tmp_path)
-    steps = ["single gets", "batched gets", "single puts", "batched puts", "backup", "join"]
-    assert [row["step"] for row in rows] == steps
     assert all(row["ratio"] > 0 for row in rows)
 
 

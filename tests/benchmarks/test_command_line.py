@@ -7,7 +7,7 @@ import sys
 import pytest
 from typer.testing import CliRunner
 
-from benchmarks.__main__ import ALIASES, MODULES, app_of, help_text, main, summary_of
+from benchmarks.__main__ import MODULES, app_of, help_text, main, summary_of
 from benchmarks.harness.results import ROOT
 
 
@@ -38,10 +38,10 @@ def test_help_imports_no_benchmark():
 
 
 @pytest.mark.pure  # CI runs only the pure tests of this folder.
-@pytest.mark.parametrize("name", [*MODULES, *ALIASES])
+@pytest.mark.parametrize("name", MODULES)
 def test_name_or_alias_selects_its_benchmark(name: str):
     shown = CliRunner().invoke(app_of(name), ["--help"])
-    summary = summary_of(MODULES[ALIASES.get(name, name)])
+    summary = summary_of(MODULES[name])
     assert summary
     assert "".join(summary.split()) in "".join(shown.output.split())
 

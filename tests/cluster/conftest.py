@@ -10,16 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.cluster import RunningCluster, shared_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, shared_cluster
 
 # Files that are not marked ``long``, so that they run for every change.
 QUICK = {
     "test_aged_store.py",
     "test_api_model.py",
     "test_check_of_passing_tests.py",
+    "test_conversion.py",
+    "test_cluster_page_outages.py",
     "test_data_editors.py",
+    "test_data_navigation.py",
     "test_dynamodb_commands.py",
     "test_dynamodb_node_setups.py",
+    "test_dynamodb_redirection.py",
     "test_http_clients.py",
     "test_internal_errors.py",
     "test_lambda_invoke.py",
@@ -47,7 +51,7 @@ def _in_memory() -> Iterator[RunningCluster]:
 @pytest.fixture(scope="session")
 def _on_disks() -> Iterator[RunningCluster]:
     # A small limit makes the nodes flush their write buffers often.
-    with shared_cluster("lmdb", {"flush_bytes": 100_000}) as cluster:
+    with shared_cluster(ON_DISK, {"flush_bytes": 100_000}) as cluster:
         yield cluster
 
 
@@ -60,6 +64,6 @@ def cluster(_in_memory: RunningCluster) -> Iterator[RunningCluster]:
 
 @pytest.fixture
 def on_disks(_on_disks: RunningCluster) -> Iterator[RunningCluster]:
-    """Provide the shared cluster of three nodes that store their data in LMDB."""
+    """Provide the shared cluster of three nodes that store their data on disk."""
     yield _on_disks
     _on_disks.restore_all_nodes()

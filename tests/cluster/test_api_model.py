@@ -18,6 +18,7 @@ NOT_PASSED = {
     "returns a fixed document, which tests/conformance checks": "index, openapi",
     "limits only how long a failing request takes": "*(timeout_ms)",
     "is accepted for clients that send it with every operation": "batch get(content_type)",
+    "needs a gap, which unit/api/rest/test_change_stream.py makes": "changes(on_gap)",
 }
 NOT_JUDGED = {
     "has an effect only with fallback nodes, and there is one node": "change(sloppy)",

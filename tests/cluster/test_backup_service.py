@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kvorum.errors import InUse
 from tests.support.command_line import kvorum
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 
 
 def test_backup_service_locks_its_directory_and_exits_cleanly_on_sigterm(tmp_path: Path) -> None:
@@ -28,7 +28,7 @@ def test_backup_service_locks_its_directory_and_exits_cleanly_on_sigterm(tmp_pat
 
 
 def test_continuous_backup_saves_the_last_writes_on_sigterm(tmp_path: Path) -> None:
-    with running_cluster(1, "lmdb", partitions=4) as cluster, cluster.connect() as client:
+    with running_cluster(1, ON_DISK, partitions=4) as cluster, cluster.connect() as client:
         nodes = f"--nodes={cluster.addresses[0]}"
         run = [sys.executable, "-m", "kvorum", "backup", str(tmp_path), "--continuous", "--json"]
         with subprocess.Popen([*run, nodes], stdout=subprocess.PIPE) as service:

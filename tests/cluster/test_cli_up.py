@@ -19,7 +19,7 @@ from kvorum.local.child_processes import LocalCluster, free_ports
 from kvorum.local.node_failure import NodeFailed
 from tests.support.command_line import kvorum as typed
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster, up
+from tests.support.processes.cluster import KVORUM, ON_DISK, RunningCluster, running_cluster, up
 from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
@@ -168,7 +168,7 @@ def test_local_cluster_does_not_mistake_other_nodes_on_its_ports_for_its_own(
 
 
 def test_stale_pid_file_is_removed_at_the_next_start() -> None:
-    with running_cluster(nodes=1, engine="lmdb") as cluster:
+    with running_cluster(nodes=1, engine=ON_DISK) as cluster:
         node = cluster.processes["a"]
         node.stop()
         node.pid_file.write_text("1\n")

@@ -16,6 +16,7 @@ from uuid import uuid4
 import pytest
 import yaml
 
+from tests.compatibility.release_order import COMMITS
 from tests.support.processes.container import texts_of
 from tests.support.processes.host_network import HostNetwork, stop_all
 from tests.support.requirements import requires
@@ -33,17 +34,30 @@ class Project:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._containers: dict[str, subprocess.Popen[bytes]] = {}
-        self.services = SERVICES
+        self.use_current_release()
         self.network = HostNetwork(folder)
+
+    def use_release(self, source: Path) -> None:
+        """Use the Compose file and the code of an earlier release, which is unpacked there."""
+        self.files = source / "deploy" / "compose"
+        self.services = yaml.safe_load((self.files / "compose.yaml").read_text())["services"]
+        self._variables = {"PYTHONPATH": str(source / "src")}
+
+    def use_current_release(self) -> None:
+        self.files, self.services, self._variables = DEPLOY / "compose", SERVICES, {}
 
     def add_file(self, name: str) -> None:
         """Merge another Compose file: mappings are combined, and other values are replaced."""
         self.services = dict(self.services)
-        added = yaml.safe_load((DEPLOY / "compose" / name).read_text())["services"]
+        added = yaml.safe_load((self.files / name).read_text())["services"]
         for service, settings in added.items():
             base = self.services.get(service, {})
-            depends_on = base.get("depends_on", {}) | settings["depends_on"]
-            self.services[service] = base | settings | {"depends_on": depends_on}
+            merged = {
+                key: base.get(key, {}) | value
+                for key, value in settings.items()
+                if isinstance(value, dict)
+            }
+            self.services[service] = base | settings | merged
 
     def up(self, *profiles: str) -> None:
         """Start the default services and those of ``profiles``, unless they are already running."""
@@ -86,7 +100,7 @@ class Project:
 
         words = [expand(word) for word in [*service["entrypoint"], *service["command"]]]
         variables = {name: expand(text) for name, text in service.get("environment", {}).items()}
-        return self.network.start(words, variables | {"HOSTNAME": host})
+        return self.network.start(words, self._variables | variables | {"HOSTNAME": host})
 
     def down(self) -> None:
         """Stop and remove all containers."""
@@ -113,19 +127,22 @@ def project(tmp_path: Path) -> Iterator[Project]:
 
 @requires("namespaces")
 def test_members_and_data_survive_a_restart_with_docker_compose(project: Project) -> None:
+    project.add_file("insecure.yaml")
     project.up()
     wait_until(lambda: project.kvorum("put", "alice", "book", "--w=3"), "it takes no writes")
     project.up("node4")
     project.down()
     project.up("node4")
     wait_until(lambda: project.kvorum("get", "alice", "--r=3"), "the data is gone")
+    curl = ("curl", "--fail", "--silent", "http://first:7480/tables/default/keys/alice")
+    wait_until(lambda: project.network.succeeds(*curl), "the container's name is refused")
+    assert not project.network.succeeds(*curl, "--header", "Host: pages.example:7480")
 
 
 @requires("namespaces")
-def test_compose_file_for_tls_requires_credentials_that_survive_restarts(
+def test_compose_file_requires_credentials_that_survive_restarts(
     project: Project, tmp_path: Path
 ) -> None:
-    project.add_file("tls.yaml")
     project.up()
     wait_until_stable = "kvorum status --check --wait 2min --nodes first:7401"
     assert project.execute("first", wait_until_stable)
@@ -146,6 +163,43 @@ def test_compose_file_for_tls_requires_credentials_that_survive_restarts(
     wait_until(lambda: project.execute("first", is_member), "the fourth node does not join")
     read = [*curl, "--user", credentials, f"https://{url}"]
     wait_until(lambda: project.network.succeeds(*read), "the key no longer works")
+
+
+@pytest.mark.long
+@requires("namespaces")
+@requires("history")
+@pytest.mark.parametrize(
+    ("old_file", "new_file"),
+    [("tls.yaml", ""), ("", "insecure.yaml"), ("", "")],
+    ids=["secure", "open", "secured"],
+)
+def test_installation_of_the_last_release_keeps_its_data_and_keys(
+    project: Project, tmp_path: Path, old_file: str, new_file: str
+) -> None:
+    archive = ["git", "-C", DEPLOY.parent, "archive", COMMITS["0.8.0"], "src", "deploy"]
+    files = subprocess.run(archive, capture_output=True, check=True).stdout
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=files, check=True)
+    project.use_release(tmp_path)
+    if old_file:
+        project.add_file(old_file)
+    project.up()
+    is_healthy = "kvorum status --check --wait 10min --nodes first:7401"
+    assert project.execute("first", f"{is_healthy} && kvorum put alice book --nodes first:7401")
+    url = "first:7401"
+    if old_file:
+        add_user = f"kvorum user add shop --write default --nodes {url} > {tmp_path}/user"
+        assert project.execute("first", add_user)
+        [url] = re.findall(r"kvorum://\S+", (tmp_path / "user").read_text())
+    project.down()
+
+    project.use_current_release()
+    if new_file:
+        project.add_file(new_file)
+    project.up()
+    read = "kvorum get alice --r=3 --nodes first:7401 | grep book"
+    assert project.execute("first", f"{is_healthy} && {read}")
+    is_served = project.network.succeeds("kvorum", "get", "alice", KVORUM_NODES=url)
+    assert is_served == bool(old_file or new_file)
 
 
 SCAN = """

@@ -4,14 +4,16 @@ import os
 import shutil
 from contextlib import suppress
 
+import lmdb
 import pytest
 
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, QuorumNotMet
 from kvorum.server.tls.certificates import new_cluster
+from kvorum.storage.engines.lmdb import RECORDS
 from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
 
-FOLDERS = ("engine", "store")
+FOLDERS = ("engine-rocksdb", "store")
 
 
 @pytest.fixture
@@ -27,10 +29,10 @@ def lose_last_write(node):
     os.truncate(log, log.read_bytes().index(b"last write"))
 
 
-def write(cluster):
+def write(cluster, w=3):
     with cluster.connect() as client:
         for value in (b"first write", b"last write"):
-            client.table("default").set(value.split()[0], value, w=3, durability="all")
+            client.table("default").set(value.split()[0], value, w=w, durability="all")
 
 
 def is_caught_up(client):
@@ -47,7 +49,7 @@ def stages(cluster, name):
 @pytest.mark.parametrize("uses_tls", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_damaged_node_serves_its_files_until_all_other_owners_are_up(uses_tls, cluster_file):
     secure = cluster_file if uses_tls else ""
-    with running_cluster(engine="lmdb", partitions=8, secure=secure) as cluster:
+    with running_cluster(engine="rocksdb", partitions=8, secure=secure) as cluster:
         write(cluster)
         node = cluster.processes["a"]
         cluster.kill("b")
@@ -70,7 +72,7 @@ def test_damaged_node_serves_its_files_until_all_other_owners_are_up(uses_tls, c
 
 @pytest.mark.long
 def test_three_damaged_nodes_run_on_their_files_and_refill_one_at_a_time(cluster_file):
-    with running_cluster(engine="lmdb", partitions=8, secure=cluster_file) as cluster:
+    with running_cluster(engine="rocksdb", partitions=8, secure=cluster_file) as cluster:
         write(cluster)
         for node in cluster.processes.values():
             node.kill()
@@ -86,7 +88,7 @@ def test_three_damaged_nodes_run_on_their_files_and_refill_one_at_a_time(cluster
 @pytest.mark.long
 def test_records_come_back_from_the_files_that_a_node_has_kept():
     """Follows "Old files that a node has kept" in ``docs/operate/failures.md``."""
-    with running_cluster(nodes=2, engine="lmdb", partitions=8) as cluster:
+    with running_cluster(nodes=2, engine="rocksdb", partitions=8) as cluster:
         with cluster.connect() as client:
             for value in (b"first write", b"last write"):
                 client.table("default").set(value.split()[0], value, w=2, durability="all")
@@ -116,3 +118,33 @@ def test_records_come_back_from_the_files_that_a_node_has_kept():
             wait_until(lambda: is_caught_up(client), "a does not catch up", 30)
             found = client.table("default").get_many(["first", "later"], r=2)
             assert [one.value for one in found] == [b"first write", b"later write"]
+
+
+@pytest.mark.long
+def test_single_node_refuses_a_lost_record_until_it_is_replaced():
+    with running_cluster(1, "lmdb", {"flush_bytes": 1 << 16}, partitions=8) as cluster:
+        write(cluster, w=1)
+        with cluster.connect() as client:
+            client.table("default").put("filler", bytes(1 << 17))  # This causes a flush.
+        engine = cluster.data_dir("a") / "engine" / "data.mdb"
+        wait_until(lambda: b"last write" in engine.read_bytes(), "the write is not flushed")
+        node = cluster.processes["a"]
+        node.stop()
+        with lmdb.open(str(node.data / "engine"), max_dbs=2, lib_version=0) as files:
+            records = files.open_db(RECORDS)
+            with files.begin(records, write=True) as change:
+                [key] = [key for key, row in change.cursor() if b"last write" in row]
+                change.delete(key)
+        node.start()
+        wait_until(lambda: stages(cluster, "a") == {}, "a does not start", 30)
+        # This read finds the damage, so the node restarts instead of responding.
+        with cluster.connect() as client, pytest.raises(KvorumError):
+            client.table("default").get("last")
+        wait_until(lambda: stages(cluster, "a") == {"a": "found"}, "a reports no damage", 30)
+        with cluster.connect() as client:
+            table = client.table("default")
+            with pytest.raises(QuorumNotMet, match="damaged"):
+                table.get("last")
+            assert table["first"] == b"first write"
+            table.put("last", b"replaced")
+            assert table["last"] == b"replaced"

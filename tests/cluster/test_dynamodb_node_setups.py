@@ -184,7 +184,7 @@ def test_batch_whose_copy_is_retried_or_delivered_is_no_bug(root):
     assert places(report["unproved"]) == ["copies.js:15"]
 
 
-def test_invalid_table_of_shelf_preset_is_accepted_only_by_the_check(root):
+def test_invalid_table_of_shelf_preset_is_accepted_by_the_check_and_by_a_run(root):
     table = TABLE | {"GlobalSecondaryIndexes": []}
     write(root, package("jest", jest=JEST | {"preset": "@shelf/jest-dynamodb"}))
     write(root, {"jest-dynamodb-config.js": f"module.exports = {{tables: [{table}], port: 1}};"})
@@ -192,7 +192,7 @@ def test_invalid_table_of_shelf_preset_is_accepted_only_by_the_check(root):
     (mistake,) = report["table_mistakes"]
     assert (places(report["findings"]), mistake["tables"]) == ([BUG], ["orders"])
     done = dynamodb("run", "--", "npm", "test", cwd=root)
-    assert (done.returncode, mistake["error"] in done.stderr) == (1, True)
+    assert (done.returncode, mistake["error"] in done.stderr) == (0, True)
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ import pytest
 from kvorum.client.net.credentials import pem_of, read_connection_config
 from kvorum.server.tls.certificates import new_cluster
 from tests.support.command_line import kvorum
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.processes.haproxy import haproxy
 from tests.support.requirements import HAPROXY, NEWEST_HAPROXY, requires
 from tests.support.waiting import wait_until
@@ -58,7 +58,7 @@ def test_rolling_restart_causes_no_error_behind_haproxy(program, tmp_path):
 
     # With four nodes, some requests are forwarded to the node that is stopping.
     config = {"stop_drain_ms": 1000, "request_timeout_ms": 30_000}
-    with running_cluster(4, "lmdb", config, partitions=16, admin=True, http=True) as cluster:
+    with running_cluster(4, ON_DISK, config, partitions=16, admin=True, http=True) as cluster:
         with cluster.connect() as client:
             for table in TABLES:
                 client.create_table(table, resolution=table)

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.cli.framework.registry import NAMES, Command
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
@@ -60,7 +60,7 @@ def test_macos_runs_a_node_with_tls_clients_and_backups(tmp_path, monkeypatch):
     secure = str(tmp_path / "cluster.pem")
     kvorum("secure", "init", secure)
     monkeypatch.setenv("KVORUM_SECURE", secure)
-    with running_cluster(1, "lmdb", secure=secure) as cluster:
+    with running_cluster(1, ON_DISK, secure=secure) as cluster:
         monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])
         assert "(disk)" in kvorum("put", "key", "value")
         assert python("-c", BOTH_CLIENTS) == "value\n"

@@ -6,13 +6,13 @@ from threading import Thread
 import pytest
 
 from kvorum.client.results import Found
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 
 
 @pytest.fixture
 def on_disks() -> Iterator[RunningCluster]:
     """Provide a cluster whose reads wait long enough for a node to start on a busy machine."""
-    with running_cluster(engine="lmdb", config={"request_timeout_ms": 25_000}) as cluster:
+    with running_cluster(engine=ON_DISK, config={"request_timeout_ms": 25_000}) as cluster:
         yield cluster
 
 

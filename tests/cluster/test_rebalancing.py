@@ -8,7 +8,7 @@ import msgspec
 from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import NodeProcess, free_ports
 from kvorum.model.cluster.topology import encode_topology
-from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
+from tests.support.processes.cluster import KVORUM, ON_DISK, RunningCluster, running_cluster
 from tests.support.processes.writers import Writers, value_of
 from tests.support.replica_comparison import Wanted, wait_until_alike
 from tests.support.waiting import wait_until
@@ -60,7 +60,7 @@ def kill_planner(cluster: RunningCluster) -> None:
 def test_no_write_is_lost_when_nodes_are_added_and_replaced_under_load() -> None:
     """Nodes are also killed and lose their disks. No write may be lost and no delete undone."""
     deleted: list[str] = []
-    with running_cluster(1, "lmdb", n=3) as cluster:
+    with running_cluster(1, ON_DISK, n=3) as cluster:
         with Writers(cluster) as writers, cluster.connect() as client:
 
             def delete_some() -> None:
@@ -107,7 +107,7 @@ def test_no_write_is_lost_when_nodes_are_added_and_replaced_under_load() -> None
 
 def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
     """Edits of the file must take effect, although the cluster agrees on its topology by itself."""
-    with running_cluster(engine="lmdb") as cluster:
+    with running_cluster(engine=ON_DISK) as cluster:
         with cluster.connect() as client:
             client.table("default").put("alice", b"book")
             wait_until(lambda: bool(client.learn_topology().previous), "nothing was decided")
@@ -118,7 +118,7 @@ def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
         )
         edited = msgspec.structs.replace(cluster.topology, members=members)
         (cluster.folder / "topology.json").write_bytes(encode_topology(edited))
-        with RunningCluster(edited, cluster.folder, "lmdb") as moved:
+        with RunningCluster(edited, cluster.folder, ON_DISK) as moved:
             moved.start()
             moved.wait_until_ready()
             with moved.connect() as client:
@@ -133,7 +133,7 @@ def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
 
 
 def test_removed_node_exits_when_it_is_started_again() -> None:
-    with running_cluster(4, engine="lmdb") as cluster, cluster.connect("a") as client:
+    with running_cluster(4, engine=ON_DISK) as cluster, cluster.connect("a") as client:
         client.table("default").put_many((f"key {number}", b"book") for number in range(50))
         removed = cluster.processes["d"]
         assert removed.stop() == 0

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum.cli import main
 from kvorum.local.child_processes import free_ports
+from kvorum.server.disk.folders import engine_folder
 from tests.support.processes.cluster import RunningCluster
 
 JOIN = ["serve", "--name", "d", "--engine", "memory"]
@@ -68,7 +69,9 @@ def test_stopped_node_keeps_its_address_if_it_cannot_start_at_the_new_one(
     on_disks: RunningCluster, tmp_path: Path
 ) -> None:
     on_disks.processes["c"].stop()
-    shutil.copytree(on_disks.data_dir("c") / "engine", tmp_path / "engine")
+    shutil.copytree(
+        *(engine_folder(data, on_disks.engine) for data in (on_disks.data_dir("c"), tmp_path))
+    )
     serve = ["serve", "--listen", f"127.0.0.1:{free_ports(1)[0]}", "--join", on_disks.addresses[0]]
     own = ["--name", "c", "--data", str(on_disks.data_dir("c"))]
     with on_disks.connect("a") as client:

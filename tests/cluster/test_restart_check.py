@@ -5,13 +5,13 @@ import shutil
 
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 
 KEYS = [f"k{number}" for number in range(40)]
 
 
 def test_replacing_each_disk_after_a_passing_status_check_loses_no_data() -> None:
-    with running_cluster(engine="lmdb", partitions=16) as cluster:
+    with running_cluster(engine=ON_DISK, partitions=16) as cluster:
         check = ("status", "--check", "--nodes", ",".join(cluster.addresses))
         with cluster.connect() as client:
             client.create_table("orders", resolution="atomic")

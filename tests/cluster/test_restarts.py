@@ -17,7 +17,7 @@ from kvorum.server.disk.datadir import open_data
 from kvorum.wire.messages import StatusAnswer
 from tests.support.fakes.summaries import assert_summary_matches_records
 from tests.support.processes.broken_node import break_nodes
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.processes.writers import Writers
 from tests.support.waiting import wait_until
 
@@ -37,7 +37,7 @@ def test_acknowledged_writes_survive_sigkill_at_random_moments(
 ) -> None:
     """The nodes are first killed one at a time, and then all together."""
     break_nodes(monkeypatch, tmp_path, *WITHOUT_REPAIR)
-    with running_cluster(engine="lmdb", config=CONFIG) as cluster:
+    with running_cluster(engine=ON_DISK, config=CONFIG) as cluster:
         for durability in ("one", "quorum"):
             kill_nodes_one_at_a_time(cluster, durability)
         writers = Writers(cluster, 2, timeout_seconds=1.0)
@@ -74,7 +74,7 @@ def test_node_killed_under_load_recovers_its_merkle_leaves_without_reading_all_r
     tmp_path: Path,
 ) -> None:
     """The kill can interrupt a flush. The check opens a copy of the directory as a start does."""
-    with running_cluster(engine="lmdb", config={**CONFIG, "flush_bytes": 10_000}) as cluster:
+    with running_cluster(engine=ON_DISK, config={**CONFIG, "flush_bytes": 10_000}) as cluster:
         with Writers(cluster, 2) as writers:
             writers.wait_for(200)
             cluster.kill("c")

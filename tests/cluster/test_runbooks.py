@@ -19,7 +19,7 @@ import kvorum
 from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.compatibility.sources import extract_source
 from tests.support.fakes.dynamodb import index, table
-from tests.support.processes.bystanders import Bystanders
+from tests.support.processes.bystanders import USER, Bystanders
 from tests.support.processes.runbooks import (
     EU,
     NEW,
@@ -180,7 +180,6 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
 
 
 def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
-    """Follows the procedure in ``deploy/early-builds.md``."""
     extract_source(RELEASES / "0.1.0.dev0+0199deb", tmp_path / "old")
     with Site(tmp_path) as site:
         site.install("old", tmp_path / "old")
@@ -190,7 +189,7 @@ def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
         for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):
             site.run(f"until kvorum {command}; do ((SECONDS < {TIMEOUT_SECONDS})) || exit 1; done")
         site.follow(UPGRADE, "Prepare", skipping=[2, 5, 6])  # 5 and 6 are for rolling upgrades.
-        site.follow(UPGRADE, "Upgrade each node")  # Each step runs on all three machines.
+        site.follow(UPGRADE, "Upgrade from a release before 0.8.0")
         site.follow(UPGRADE, "Finish")
         with site.connect(EU) as client:
             assert client.table("seats")["12A"] == b"ann"
@@ -221,7 +220,7 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
     bystanders.check()
     site.run("kvorum user add former --read seats")
     site.kill(*"def")
-    site.run("kvorum user remove former")
+    assert site.run("kvorum user remove former || echo exit code $?").endswith("exit code 4\n")
     site.kill(*"abc")
     site.start(*"def")
 
@@ -341,17 +340,22 @@ def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
 
     site.kill("a")
     site.create_cluster(three_nodes("xyz", 2))
-    by_hand = {
-        1: lambda: (site.stop("backup"), bystanders.stop()),
-        7: lambda: bystanders.configure(anew=True),
-    }
+    new_urls: dict[str, str] = {}
+
+    def deploy_new_urls() -> None:
+        new_urls.update(re.findall(r"(?m)^(\S+): (kvorum://\S+)$", "\n".join(site.outputs)))
+        bystanders.url = new_urls[USER]
+        bystanders.configure(anew=True)
+
+    by_hand = {1: lambda: (site.stop("backup"), bystanders.stop()), 7: deploy_new_urls}
     site.follow(RESTORE, "Restore a cluster", good_time, by_hand=by_hand)
     bystanders.check(NEW)
     restorable_time(site, NEW)
     assert orders(NEW) == {b"order-7": b"book", b"order-8": b"pen"}
     moved_url = f"kvorum://{url['name']}:{url['secret']}@{NEW}/{url['query']}"
-    old_credentials = f"KVORUM_SECURE= KVORUM_NODES='{moved_url}'"
-    assert site.run(f"{old_credentials} kvorum get order-7 --table orders").strip() == "book"
+    get = "KVORUM_SECURE= KVORUM_NODES='{}' kvorum get order-7 --table orders 2>&1 || true"
+    assert "invalid credentials" in site.run(get.format(moved_url))
+    assert site.run(get.format(new_urls[url["name"].partition(".")[0]])).strip() == "book"
 
 
 def test_runbook_restores_one_dynamodb_table(site: Site) -> None:

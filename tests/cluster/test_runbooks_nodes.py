@@ -102,11 +102,6 @@ def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site
         assert (migrated.engine, migrated.start_count) == ("rocksdb", first.start_count + 3)
         wait_until_stored(site, "a")
 
-        site.follow("layout.md", "Convert back")
-        assert {status(site, name).layout for name in "abc"} == {"ring"}
-        site.follow("layout.md", "Convert a cluster")
-        assert {status(site, name).layout for name in "abc"} == {"table"}
-
         site.follow(CLUSTER, "Replace a node", machines=[0])
         assert status(site, "a").start_count == 1
         wait_until_stored(site, "a")
@@ -206,6 +201,6 @@ def test_survivors_of_a_power_loss_are_backed_up_and_continue_alone(site: Site) 
     wait_until(lambda: not is_catching_up(), "a and b are still catching up", TIMEOUT_SECONDS)
 
     for name in TABLES:
-        site.run(f"kvorum restore /backup --table {name} --as {name}-old")
+        site.run(f"kvorum restore /backup --table {name} --as {name}-old --incomplete")
         restored = site.run(f"kvorum keys --table {name}-old").splitlines()
         assert sorted(restored) == sorted(KEYS)

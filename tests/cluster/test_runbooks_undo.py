@@ -14,7 +14,7 @@ import pytest
 import kvorum
 from kvorum.backup.repository import now_in_utc
 from tests.support.processes.bystanders import Bystanders
-from tests.support.processes.cluster import KVORUM, running_cluster
+from tests.support.processes.cluster import KVORUM, ON_DISK, running_cluster
 from tests.support.processes.runbooks import EU, Site, restorable_time
 from tests.support.undo import Incident
 
@@ -80,7 +80,7 @@ def test_one_undo_repairs_exactly_the_damaged_records_while_writes_continue(tmp_
 def test_counters_are_reverted_once_by_an_undo_that_is_killed_and_repeated(tmp_path: Path) -> None:
     keys = [str(number) for number in range(1500)]
     with (
-        running_cluster(1, "lmdb", partitions=4) as cluster,
+        running_cluster(1, ON_DISK, partitions=4) as cluster,
         cluster.connect() as client,
         closing(Incident(client, tmp_path, now_in_utc, 100_000)) as incident,
     ):
@@ -100,5 +100,5 @@ def test_counters_are_reverted_once_by_an_undo_that_is_killed_and_repeated(tmp_p
             process.kill()
         assert set(stock.get_many(keys)) == {10, 11}
         stock[first].add(1)
-        incident.undo("stock", *nodes)
+        incident.undo("stock", "--skip-conflicts", *nodes)
         assert stock.get_many(keys) == [11 if key == first else 10 for key in keys]

@@ -27,9 +27,10 @@ from kvorum.client.users import Right, UserChanged
 from kvorum.model.users import OWNER, key_of
 from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
 from kvorum.sessions import SessionTable
+from kvorum.sessions.tokens import SecretKeys
 from kvorum.wire.messages import ROLE_CONTROL, Reject, Welcome
 from tests.support.clients import CLIENTS, connected
-from tests.support.processes.cluster import RunningCluster, shared_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, shared_cluster
 from tests.support.processes.raw_client import RawClient, member_hello
 from tests.support.waiting import wait_until
 
@@ -49,7 +50,7 @@ def new_file(folder: Path, name: str) -> Path:
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCluster]:
     file = new_file(tmp_path_factory.mktemp("secure"), "cluster.pem")
-    with shared_cluster("lmdb", admin=True, http=True, secure=str(file)) as cluster:
+    with shared_cluster(ON_DISK, admin=True, http=True, secure=str(file)) as cluster:
         yield cluster
 
 
@@ -70,8 +71,12 @@ def shop(secure: RunningCluster) -> Iterator[str]:
         client.change_user("shop", "remove")
 
 
+ISSUED_KEYS: list[str] = []  # All keys of this file's tests, which the last test searches for.
+
+
 def connection_url_of(cluster: RunningCluster, changed: UserChanged) -> str:
     assert changed.user is not None
+    ISSUED_KEYS.append(changed.key)
     name = f"{changed.user.name}.{changed.user.keys[-1]}"
     return format_connection_url(",".join(cluster.addresses), ca_of(cluster), name, changed.key)
 
@@ -165,7 +170,8 @@ def test_examples_in_the_manual_need_only_write_permission(
             (tmp_path / module[1]).write_text(program)
     with secure.connect() as owner:
         owner.create_table("shop_cache", resolution="atomic")  # as the manual says for Django
-        for created in re.findall(r"client\.(create_table\(.*\))", "\n".join(programs)):
+        calls = r"client\.(create_table\((?:\n.*\n)?.*\))"  # The arguments may have their own line.
+        for created in re.findall(calls, "\n".join(programs)):
             eval(f"owner.{created}")
         login = connection_url_of(secure, owner.change_user("writer", "add", rights={"*": "write"}))
         for program in programs:
@@ -183,7 +189,7 @@ def test_examples_in_the_manual_need_only_write_permission(
         owner.create_table("web", resolution="map")
         with kvorum.connect(login) as client:
             sessions = SessionTable(client, "web", 1800)
-            assert sessions.find("f81d4fae") is None
+            assert sessions.find("f81d4fae", SecretKeys("secret")) is None
         owner.change_user("writer", "remove")
 
 
@@ -360,8 +366,7 @@ def secrets_of(cluster: RunningCluster) -> list[bytes]:
     file = Path(cluster.secure)
     private = file.read_text().partition("PRIVATE KEY-----\n")[2].partition("\n-----END")[0]
     (users_key,) = read_cluster_file(file).users_keys
-    serials = [("boss", 1), (OWNER, 0), *(("shop", serial) for serial in range(1, 300))]
-    keys = [key_of(users_key, *login) for login in serials]
+    keys = [key_of(users_key, OWNER, 0), *ISSUED_KEYS]
     secrets = [*private.splitlines(), b2a_base64(users_key, newline=False).decode(), *keys]
     return [secret.encode() for secret in secrets] + [users_key]
 

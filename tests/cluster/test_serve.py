@@ -16,7 +16,7 @@ from kvorum.errors import KvorumError, OutcomeUnknown
 from kvorum.local.child_processes import NodeProcess
 from tests.support.command_line import kvorum
 from tests.support.processes.broken_node import break_nodes
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, wait_until
 
 EXIT_BROKEN = 70
@@ -105,7 +105,7 @@ def stopping_with_pending_put(stop_timeout_ms: int) -> Iterator[NodeProcess]:
 
 def test_ctrl_c_stops_a_node_cleanly_with_connections_open() -> None:
     options = ("--log-json",)
-    with running_cluster(nodes=1, engine="lmdb", http=True, options=options) as cluster:
+    with running_cluster(nodes=1, engine=ON_DISK, http=True, options=options) as cluster:
         node = cluster.processes["a"]
         assert node.http is not None
         with (

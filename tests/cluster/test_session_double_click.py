@@ -25,6 +25,7 @@ button.click();
 def make_app(client, logins, finished):
     """Return a site that holds back its response to the first login until ``finished`` is set."""
     app, saved = flask.Flask(__name__), Event()
+    app.secret_key = "the key of this site"
     app.session_interface = Sessions(client)
 
     @app.get("/")

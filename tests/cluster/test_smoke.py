@@ -1,10 +1,10 @@
 """The one test of ``make test`` on real nodes, which run as pure Python."""
 
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 
 
 def test_writes_survive_killed_nodes():
-    with running_cluster(engine="lmdb", partitions=8) as cluster, cluster.connect() as client:
+    with running_cluster(engine=ON_DISK, partitions=8) as cluster, cluster.connect() as client:
         client.create_table("seats", resolution="atomic")
         tables = client.table("default"), client.table("seats")
         cluster.kill("c")

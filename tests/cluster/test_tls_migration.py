@@ -1,7 +1,7 @@
 """Enables TLS on a running cluster, rotates its CA and user keys, and disables TLS again.
 
 An operator follows ``docs/operate/security.md`` one node at a time, while current clients and
-clients of the first release read and write. Requests may fail only for clients that were
+clients of the last release read and write. Requests may fail only for clients that were
 deliberately not migrated, and their errors must explain the cause.
 
 Starting nodes is slow, so by default only one node is restarted in each step, and the others accept
@@ -22,14 +22,14 @@ import pytest
 import kvorum
 from kvorum.cli import main
 from kvorum.client.net.credentials import blocks_in, pem_of, read_connection_config
+from tests.compatibility.release_order import PREVIOUS
 from tests.compatibility.sources import extract_source
 from tests.support.mentions import assert_mentions
 from tests.support.processes.broken_node import break_nodes
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.processes.traffic import Curl, Native, Traffic, curl
 from tests.support.waiting import wait_for
 
-RELEASE = Path(__file__).parent.parent / "compatibility" / "releases" / "0.1.0.dev0"
 ROUNDS = int(os.environ.get("KVORUM_CHANGES_OVER", "0"))
 RESTARTED = "abc" if ROUNDS else "a"
 REQUESTS_PER_STEP = 2  # The number of requests that each client makes between two steps.
@@ -198,13 +198,13 @@ def test_clients_keep_working_while_tls_is_enabled_then_rotated_then_disabled(
 ) -> None:
     if not ROUNDS:
         break_nodes(monkeypatch, tmp_path, "poll_certificate_often")
-    extract_source(RELEASE, tmp_path / "release")
+    extract_source(PREVIOUS, tmp_path / "release")
 
     def prepare(cluster: RunningCluster) -> None:
         Operator(cluster, capsys).begin()
 
     with (
-        running_cluster(engine="lmdb", admin=True, http=True, prepare=prepare) as cluster,
+        running_cluster(engine=ON_DISK, admin=True, http=True, prepare=prepare) as cluster,
         Operator(cluster, capsys) as operator,
     ):
         for _ in range(ROUNDS or 1):

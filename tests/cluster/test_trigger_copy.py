@@ -17,7 +17,7 @@ import pytest
 
 from kvorum import TEXT, Client, KvorumError
 from tests.cluster.test_rebalancing import join, wait_until_settled
-from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
+from tests.support.processes.cluster import KVORUM, ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
 CHANGES: Final = int(os.environ.get("KVORUM_TEST_CHANGES", "2000"))
@@ -118,7 +118,7 @@ def trigger(cluster: RunningCluster, folder: Path) -> Iterator[subprocess.Popen[
 def test_copy_equals_the_table_after_crashes_and_a_join(tmp_path: Path) -> None:
     (tmp_path / "handler.py").write_text(HANDLER)
     with (
-        running_cluster(3, "lmdb") as cluster,
+        running_cluster(3, ON_DISK) as cluster,
         cluster.connect(timeout_seconds=60) as client,
         closing(sqlite3.connect(tmp_path / "copy.db", timeout=600)) as database,
     ):

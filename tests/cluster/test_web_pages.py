@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes.browser import open_browser
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.processes.haproxy import haproxy
 from tests.support.requirements import HAPROXY, NODE_MODULES, requires
 from tests.support.waiting import wait_until
@@ -102,7 +102,7 @@ def web_server(folder):
 
 def node_allowing(origins):
     config = {"request_timeout_ms": 60_000, "http_cors_origins": json.dumps(origins)}
-    return running_cluster(1, "lmdb", config, partitions=4, admin=True, http=True)
+    return running_cluster(1, ON_DISK, config, partitions=4, admin=True, http=True)
 
 
 def two_seconds_of_sound():

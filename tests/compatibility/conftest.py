@@ -1,4 +1,4 @@
-"""Runs the compatibility tests once for every stored release."""
+"""Runs the tests of stored data once for every stored release."""
 
 from collections.abc import Callable
 from functools import cache
@@ -6,13 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.release_order import SUPPORTED, UNSUPPORTED
+from tests.compatibility.release_order import RELEASES
 from tests.compatibility.sources import extract_source
 
 
-# pytest groups tests by the index of their parameter. The supported releases come first, so that
-# the tests that run only for them share their clusters with the other tests.
-@pytest.fixture(scope="module", params=SUPPORTED + UNSUPPORTED, ids=lambda release: release.name)
+@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.name)
 def release(request: pytest.FixtureRequest) -> Path:
     """Provide the directory of a release, which ``make.py`` describes."""
     directory: Path = request.param

@@ -3,7 +3,7 @@
 Each function, command, setting, route and metric has a list of short "promises" that users may rely
 on. For example, ``ttl_seconds=`` means that this argument is accepted, ``ttl_seconds=None`` states
 its default, ``.context`` is a readable attribute, and ``needs key`` marks a required argument.
-``broken_promises`` compares two such lists.
+``broken_promises`` compares two such lists. ``documented.py`` selects the part that is stored.
 """
 
 import ast
@@ -35,7 +35,7 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
     for kind, offered in then.items():
         for name, promises in offered.items():
             if name.endswith(" answers") and not promises:
-                continue  # A result type without attributes; it may have an exported name by now.
+                continue  # A result type without documented attributes.
             if name not in now.get(kind, {}):
                 broken.append(f"{kind}: {name} is gone")
                 continue
@@ -55,9 +55,6 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
 
 def _is_kept(promise: str, today: list[str]) -> bool:
     """Return whether a promise still holds. An option that takes any text keeps all old choices."""
-    if promise == "retry=False":
-        # The default now depends on the table, as the changelog says. False keeps its meaning.
-        return promise in today or "retry=None" in today
     option, _, word = promise.partition(" ")
     takes_any = option in today and not any(current.startswith(f"{option} ") for current in today)
     return promise in today or (option.startswith("--") and bool(word) and takes_any)
@@ -147,14 +144,13 @@ def arguments_of(function: Any, bound: bool = False) -> list[str]:
 def attributes_of(public: type) -> list[str]:
     """List the public attributes of a class's instances, however they are declared."""
     builtin = {*dir(Exception), *dir(tuple)}
-    internal = {"runtime", "tables_path"}  # Only kvorum's own code uses these.
     names = {*dir(public), *hints_of(public)}
     for base in public.__mro__:
         if is_ours(base) and isinstance(vars(base).get("__init__"), types.FunctionType):
             for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(base)))):
                 if isinstance(node, ast.Attribute) and ast.unparse(node) == f"self.{node.attr}":
                     names.add(node.attr)
-    return [f".{name}" for name in sorted(names - builtin - internal) if not name.startswith("_")]
+    return [f".{name}" for name in sorted(names - builtin) if not name.startswith("_")]
 
 
 def paths_of(answer: type, before: str = "") -> Iterator[str]:

@@ -4,8 +4,9 @@ Run it once per release, with the directory that contains the release's compiled
 
     PYTHONPATH=BUILD python -m tests.compatibility.make tests/compatibility/releases/VERSION
 
-``interface.json`` lists the public interface, and ``settings.toml`` has every setting with its
-default. The release's code is not stored, because ``sources.py`` takes it from Git.
+``interface.json`` lists the documented interface, and ``settings.toml`` has every setting with its
+default. Both are kept only while the release is supported. The release's code is not stored,
+because ``sources.py`` takes it from Git.
 
 ``data.tar.xz`` contains the topology and the data directories of two nodes: ``a`` after a clean
 stop, and ``b`` after SIGKILL. ``expected.json`` lists the records and their contexts. The
@@ -44,6 +45,7 @@ import kvorum
 from kvorum.base.config import NodeConfig
 from tests.compatibility import interface
 from tests.compatibility.consumers import write_consumers
+from tests.compatibility.documented import documented
 from tests.compatibility.features import IN_THE_PAST, YEAR, write_features
 from tests.compatibility.regions import write_regions
 from tests.compatibility.release_backup import write_backup
@@ -64,7 +66,7 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
             for kind in ("siblings", "replaced", "deleted", "newest", "brief", "lasting", "large")
         }
         plain.put(names["siblings"], b"book")
-        plain.put(names["siblings"], b"pen", content_type="text/plain")
+        plain.put(names["siblings"], b"pen", context=None, content_type="text/plain")
         stored = plain.put(names["replaced"], b"book")
         plain.put(names["replaced"], b"lamp", context=stored.context)
         stored = plain.put(names["deleted"], b"book")
@@ -137,7 +139,7 @@ def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
             nodes[1].wait()
             for record in expected:
                 if record["key"].startswith("log siblings"):
-                    client.table("default").put(record["key"], b"lamp")
+                    client.table("default").put(record["key"], b"lamp", context=None)
                     record["unseen"] = ["lamp"]  # The stored context does not cover this value.
             expected += write(client, "hint")
             keys = {record["key"] for record in expected}
@@ -206,7 +208,7 @@ def written_by(writer: Callable[[Path], Any]) -> tuple[Any, bytes]:
 
 
 def main(target: Path) -> int:
-    if (target / "interface.json").exists():
+    if (target / "data.tar.xz").exists():
         sys.stdout.write(f"{target} is kept already, and is not made again\n")
         return 1
     fields = msgspec.structs.fields(NodeConfig)
@@ -218,8 +220,9 @@ def main(target: Path) -> int:
     _, regions = written_by(write_regions)
     _, backup = written_by(write_backup)
     rows = ",\n".join(json.dumps(one) for one in expected)
+    promised = documented(interface.offered(), Path(__file__).parents[2])
     files = {
-        "interface.json": interface.encode(interface.offered()).encode(),
+        "interface.json": interface.encode(promised).encode(),
         "settings.toml": "".join(settings).encode(),
         "data.tar.xz": data,
         "expected.json": f"[{rows}]\n".encode(),

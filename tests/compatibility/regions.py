@@ -120,11 +120,11 @@ def _let_the_regions_diverge(nodes: PastRegions) -> None:
     nodes.shut_down("b")
     with nodes.client_of("a") as eu:
         eu.table("default").set("only in eu", b"lamp")
-        eu.table("default").put("in both", b"eu")
+        eu.table("default").put("in both", b"eu", context=None)
         eu.table("stock", values=kvorum.JSON).add("pens", 10)
     nodes.shut_down("a")
     nodes.start("b")
     with nodes.client_of("b") as us:
         us.table("default").set("only in us", b"lamp")
-        us.table("default").put("in both", b"us")
+        us.table("default").put("in both", b"us", context=None)
     nodes.processes["b"].kill()

@@ -127,7 +127,7 @@ def _write_ordinary(client: kvorum.Client, number: int) -> None:
     for name in ("default", "siblings", "lww"):
         table = client.table(name)
         table.put(f"twice {number}", b"book")
-        table.put(f"twice {number}", b"pen")
+        table.put(f"twice {number}", b"pen", context=None)
         table.put(f"lasting {number}", b"book", ttl_seconds=A_CENTURY, content_type="text/plain")
         for sort_key in SORT_KEYS:
             table.put(f"sorted {number}", sort_key, sort_key=sort_key)

@@ -13,9 +13,14 @@ ROOT = Path(__file__).parents[2]
 
 def extract_source(release: Path, folder: Path) -> None:
     """Put a release's package into ``folder``. The running test thereby requires the history."""
+    extract_tree(release, "src", folder)
+
+
+def extract_tree(release: Path, tree: str, folder: Path, *paths: str) -> None:
+    """Put a directory of a release into ``folder``, or only the given paths in that directory."""
     require("history")
     with TemporaryDirectory() as scratch:
         archive = Path(scratch, "source.tar")
-        tree = f"{COMMITS[release.name]}:src"
-        subprocess.run(["git", "archive", "--output", archive, tree], cwd=ROOT, check=True)
+        command = ["git", "archive", "--output", archive, f"{COMMITS[release.name]}:{tree}", *paths]
+        subprocess.run(command, cwd=ROOT, check=True)
         extract(archive, folder)

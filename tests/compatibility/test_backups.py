@@ -20,6 +20,7 @@ from kvorum.backup.restoring.restore import Restore
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.files import MARKER
+from kvorum.backup.users import Keys
 from kvorum.cli.data.backup_location import open_location
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract
@@ -87,7 +88,7 @@ def test_backup_of_an_old_release_restores_users_with_their_limits_and_revoked_k
     [path] = backups_in(tmp_path / "with-users")
     with Cluster() as cluster, closing(Backup(path)) as backup:
         client = cluster.client()
-        Restore(client, backup).run()
+        Restore(client, backup).run(keys=Keys.SAVED)
         assert client.table("orders").get("alice").value == b"book"
         assert [table.limits for table in client.tables()] == [{}, {"requests": 700}]
         users = cluster._machine("a").process.node.tables.users

@@ -21,6 +21,7 @@ from tests.compatibility.release_backup import (
 from tests.compatibility.release_order import NAMES
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.processes.ports import free_port_range
+from tests.support.waiting import wait_until
 
 FOLDER = Path(__file__).parent / "backups"
 # The first release is commit 5079efa. Of the release b9bf189, only a backup is stored.
@@ -36,7 +37,7 @@ def test_every_stored_release_is_listed_in_the_release_order() -> None:
 @pytest.mark.parametrize("name", WITH_BACKUP_COMMAND)
 def test_restore_command_restores_every_table_of_a_release(name: str, tmp_path: Path) -> None:
     extract(FOLDER / f"{name}.tar.xz", tmp_path)
-    tables = json.loads((tmp_path / "tables.json").read_text())
+    tables = expected_settings(tmp_path)
     with running_cluster(engine="lmdb", partitions=16, dynamodb="dynamodb" in tables) as cluster:
         restore = [*KVORUM, "restore", tmp_path / "backup", "--nodes", ",".join(cluster.addresses)]
         subprocess.run(restore, check=True)
@@ -64,8 +65,18 @@ def test_nodes_start_from_copied_data_directories_of_the_first_release(tmp_path:
         cluster.start()
         cluster.wait_until_ready(whole=True)
         with cluster.connect(timeout_seconds=60) as client:
-            assert table_settings(client) == json.loads((tmp_path / "tables.json").read_text())
+            expected = expected_settings(tmp_path)
+            wait_until(lambda: table_settings(client) == expected, "the tables have other settings")
             check_ordinary_tables(client)
+
+
+def expected_settings(folder: Path) -> dict[str, dict[str, object]]:
+    """Return a release's table settings, with its default durability raised to today's."""
+    tables = json.loads((folder / "tables.json").read_text())
+    return {
+        name: table | {"durability": "quorum"} if table["durability"] == "one" else table
+        for name, table in tables.items()
+    }
 
 
 def check_ordinary_tables(client: kvorum.Client) -> None:

@@ -11,21 +11,12 @@ from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.server.disk.datadir import open_data
 from tests.compatibility.old_writer import write_keys
-from tests.compatibility.release_order import (
-    FIRST_WITH_LAYOUTS,
-    FIRST_WITH_SUMMARY,
-    NAMES,
-    RELEASES,
-    SUPPORTED,
-    is_at_least,
-)
+from tests.compatibility.release_order import SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 RECORDS = 60
-LAST_WITHOUT_SUMMARY = RELEASES[NAMES.index(FIRST_WITH_SUMMARY) - 1]
-LAST_WITHOUT_LAYOUTS = RELEASES[NAMES.index(FIRST_WITH_LAYOUTS) - 1]
 
 
 def put_and_kill(cluster: RunningCluster, keys: range, value: str) -> None:
@@ -34,13 +25,11 @@ def put_and_kill(cluster: RunningCluster, keys: range, value: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "release", [LAST_WITHOUT_SUMMARY, LAST_WITHOUT_LAYOUTS, *SUPPORTED], ids=lambda path: path.name
-)
+@pytest.mark.parametrize("release", SUPPORTED, ids=lambda path: path.name)
 def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     release: Path, source_of: Callable[[Path], Path], tmp_path: Path
 ) -> None:
-    """The stored summary is trusted afterwards only if the release has kept it up to date."""
+    """The stored summary remains valid, because the release keeps it up to date."""
     member = Member(1, "a", "127.0.0.1", free_port_range(1))
     topology = founding_view(make_topology((member,), 1, 16, os.urandom(ENTROPY_BYTES)))
     settings, folder = tmp_path / "settings.toml", tmp_path / "cluster"
@@ -57,16 +46,13 @@ def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     with RunningCluster(topology, folder, "lmdb", ["--config", str(settings)]) as cluster:
         node = cluster.processes["a"]
         node.start()
-        if not is_at_least(release, FIRST_WITH_LAYOUTS):
-            cluster.wait_until_ready()
-            cluster.convert_layout("ring")
         put_and_kill(cluster, range(RECORDS), "current")
         assert has_summary(node.data)
         with pytest.MonkeyPatch.context() as environment:
             environment.setenv("PYTHONPATH", str(source_of(release)))
             node.start()
             put_and_kill(cluster, range(RECORDS // 2, 2 * RECORDS), "release")
-        assert has_summary(node.data) == is_at_least(release, FIRST_WITH_SUMMARY)
+        assert has_summary(node.data)
         node.start()
         cluster.wait_until_ready(whole=True)
         with cluster.connect() as client:

@@ -1,4 +1,4 @@
-"""Sets, maps and locks in a cluster in which one node, and some clients, run an earlier release."""
+"""Sets, maps, lifetimes and locks while one node, and some clients, run the last release."""
 
 import os
 import subprocess
@@ -13,13 +13,11 @@ import pytest
 import kvorum
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.model.lease_record import LeaseRecord
-from tests.compatibility.release_order import PREVIOUS, release_named
+from tests.compatibility.release_order import PREVIOUS
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
-# The release of the old clients, which is the last in which each element had an expiry of its own.
-CLIENT_RELEASE = release_named("0.4.0")
 HOUR = 3600
 
 pytestmark = pytest.mark.long
@@ -27,7 +25,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def old_environment(source_of) -> dict[str, str]:
-    return os.environ | {"PYTHONPATH": str(source_of(CLIENT_RELEASE))}
+    return os.environ | {"PYTHONPATH": str(source_of(PREVIOUS))}
 
 
 @pytest.fixture(scope="module")
@@ -159,3 +157,18 @@ def test_old_client_respects_and_takes_over_a_lock_with_a_queue(cluster, old_env
     is_acquired, token = acquire_with_old_client("60")
     assert is_acquired == "True"
     assert int(token) > lock.token
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_update_and_touch_work_through_both_releases(new, old, resolution):
+    name = new.create_table(resolution, resolution=resolution, ttl_seconds=HOUR).name
+    everywhere = {} if resolution == "atomic" else {"w": 3}
+    tables = [client.table(name, values=kvorum.JSON) for client in (new, old)]
+    tables[0].set("key", 0, **everywhere)
+    for table in tables * 2:
+        table.update("key", lambda values: values[0] + 1, **everywhere)
+        assert table.touch("key", kvorum.FOREVER, **everywhere)
+        assert [each.get("key").expires_at for each in tables] == [None, None]
+        assert table.touch("key", **everywhere)
+        assert all(each.get("key").expires_at for each in tables)
+    assert [table["key"] for table in tables] == [4, 4]

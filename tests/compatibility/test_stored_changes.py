@@ -34,7 +34,6 @@ def test_upgraded_nodes_copy_missing_changes_which_the_release_can_read(earlier,
         wait_until(lambda: status(name).change_bytes > VALUE_BYTES, f"{name} has no changes")
 
     with running_cluster(3, "lmdb", partitions=4) as cluster:
-        cluster.convert_layout("ring")
         for name in "abc":
             restart(name, release=True)
         with cluster.connect() as client:

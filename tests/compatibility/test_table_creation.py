@@ -106,6 +106,6 @@ def test_puts_that_follow_each_other_are_forwarded_between_old_and_new_nodes(cli
     values = (b"first", b"second", b"third")
     for node, client in clients.items():
         keys = [f"{node}{number}" for number in range(40)]
-        client.table("series").put_many([(key, value) for value in values for key in keys])
+        client.table("series").put_many([(key, value, None) for value in values for key in keys])
         for found in client.table("series").get_many(keys):
             assert set(found.values) == set(values)

@@ -11,8 +11,7 @@ from tests.support.processes.cluster import RunningCluster
 NOT_FOUND, SIBLINGS, IN_USE = 3, 5, 6
 
 
-def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises) -> None:
-    """Run the commands that all releases have, and the later ones that ``offered`` lists."""
+def use_commands(shell: CommandLine, cluster: RunningCluster) -> None:
     nodes = ",".join(cluster.addresses)
 
     def ask(*words: str, code: int = 0, given: str = "") -> Any:
@@ -51,35 +50,24 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         "--keep",
     )
     use_copies_set_aside(shell, ask)
-    if "kvorum backup" in offered:
-        use_elements_and_seats(ask)
-        use_files(shell, nodes, ask)
-        use_certificates(shell)
-        ask_for_plans(ask)
-        ask_for_help(shell)
-    if "kvorum backup list" in offered:
-        use_regions_and_retention(shell, ask)
-    if "kvorum trigger" in offered:
-        use_triggers(shell, nodes, ask)
-        use_region_and_node_commands(shell, nodes, ask)
-    if "kvorum undo" in offered:
-        use_encrypted_backup(shell, ask)
-        use_listing_and_undo_options(shell, nodes, ask)
-    if "kvorum top" in offered:
-        use_top_and_backup_history(shell, ask)
-    if "kvorum secure require-proof" in offered:
-        use_proof_and_space_options(shell)
-    if "--strict" in offered.get("kvorum dynamodb", ()):
-        use_escapes_and_strict_mode(shell, ask)
-    if "kvorum spread" in offered:
-        use_machine_options(shell, ask)
-        use_lifetimes_and_mysql_escapes(shell, ask)
-    if "kvorum convert-layout" in offered:
-        use_bulk_deletes_and_layouts(shell, nodes, ask)
-    if "kvorum dynamodb check" in offered:
-        use_test_commands(shell)
-    if "kvorum secure balancer" in offered:
-        use_balancer_and_compare_options(shell)
+    use_elements_and_seats(ask)
+    use_files(shell, nodes, ask)
+    use_certificates(shell)
+    ask_for_plans(ask)
+    ask_for_help(shell)
+    use_regions_and_retention(shell, ask)
+    use_triggers(shell, nodes, ask)
+    use_region_and_node_commands(shell, nodes, ask)
+    use_encrypted_backup(shell, ask)
+    use_listing_and_undo_options(shell, nodes, ask)
+    use_top_and_backup_history(shell, ask)
+    use_proof_and_space_options(shell)
+    use_escapes_and_strict_mode(shell, ask)
+    use_machine_options(shell, ask)
+    use_lifetimes_and_mysql_escapes(shell, ask)
+    use_bulk_deletes(shell, nodes, ask)
+    use_test_commands(shell)
+    use_balancer_and_compare_options(shell)
     start_nodes(shell, cluster)
 
 
@@ -254,7 +242,7 @@ def use_elements_and_seats(ask: Any) -> None:
         "--timeout",
         "60",
     )
-    ask("touch", "616c696365", "--hex-key", "-t", "default", "--strict")
+    ask("touch", "616c696365", "--hex-key", "-t", "default", "--strict", "--ttl", "7200")
 
 
 def use_files(shell: CommandLine, nodes: str, ask: Any) -> None:
@@ -299,7 +287,6 @@ def use_certificates(shell: CommandLine) -> None:
         ("init", file),
         ("node", "a", file, "--host", "db1.example", "--days", "30"),
         ("ca", file, "--address", address),
-        ("key", "shop", file, "--address", address),
         ("rotate", file, "--keys"),
         ("rotate", file, "--finish"),
     ):
@@ -472,7 +459,7 @@ def use_region_and_node_commands(shell: CommandLine, nodes: str, ask: Any) -> No
 def use_encrypted_backup(shell: CommandLine, ask: Any) -> None:
     folder, key = str(shell.folder / "encrypted"), str(shell.folder / "backup.key")
     assert shell.run("backup", "keygen", key, "--json").code == 0
-    ask("backup", folder, "--key-file", key, "--require-complete")
+    ask("backup", folder, "--key-file", key)
     for command in ("list", "verify"):
         assert shell.run("backup", command, folder, "--key-file", key).code == 0
     table = ("--table", "typed-map", "--as", "decrypted")
@@ -581,20 +568,14 @@ def use_lifetimes_and_mysql_escapes(shell: CommandLine, ask: Any) -> None:
     assert ask("get", "mysql")["values"][0]["text"] == "a\nb"
 
 
-def use_bulk_deletes_and_layouts(shell: CommandLine, nodes: str, ask: Any) -> None:
+def use_bulk_deletes(shell: CommandLine, nodes: str, ask: Any) -> None:
     for key in ("old/1", "old/2", "listed"):
         ask("put", key, "x")
     assert ask("delete", "--prefix", "old/", "--yes")["keys"] == 2
     assert ask("delete", "--stdin", "--yes", given="listed\n")["keys"] == 1
-    ask("convert-layout", "a", "--to", "table")
     assert ask("status")["nodes"]["a"]["layout"] == "table"
-    for words in (
-        ("convert-layout", "--to", "ring", "-N", nodes, "--help"),
-        ("remove", "b", "--lost", "--ignore-disk-space", "--help"),
-        ("simulate", "--layouts", "--help"),
-    ):
-        result = shell.run(*words)
-        assert result.code == 0, (words, result)
+    result = shell.run("remove", "b", "--lost", "--ignore-disk-space", "--help")
+    assert result.code == 0, result
 
 
 def use_test_commands(shell: CommandLine) -> None:
@@ -620,7 +601,7 @@ def use_balancer_and_compare_options(shell: CommandLine) -> None:
     assert "BEGIN CERTIFICATE" in (shell.folder / "balancer.pem").read_text()
     source = ("--source", "http://127.0.0.1:8000", "--source-profile", "old")
     target = ("--target", "http://127.0.0.1:8001", "--target-profile", "new")
-    limits = ("--rate", "100", "--wait", "1", "--limit", "5", "--json")
+    limits = ("--wait", "1", "--limit", "5", "--json")
     for words in (
         ("dynamodb", "compare", "orders", *source, *target, "--target-table", "copy", *limits),
         ("dynamodb", "check", "--fail-on-unproved"),

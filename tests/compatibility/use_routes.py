@@ -1,4 +1,4 @@
-"""Sends every HTTP request of every release, with all its parameters, to a node."""
+"""Sends every HTTP request of the supported releases, with all its parameters, to a node."""
 
 import json
 import time
@@ -85,8 +85,7 @@ def new_put_id() -> str:
     return f"{time.time_ns() // 1_000_000}-{uuid4().hex}"
 
 
-def use_data_port(api: Api, offered: Promises) -> None:
-    """Send the requests that all releases support, and the later ones that ``offered`` lists."""
+def use_data_port(api: Api) -> None:
     place = {"table": "http"}
     api.ask("GET /")
     api.ask("GET /openapi.json")
@@ -99,14 +98,11 @@ def use_data_port(api: Api, offered: Promises) -> None:
         use_key(api, path, where)
     use_batch(api, place)
     use_ranges(api, place)
-    if "GET /tables/{table}/changes" in offered:
-        use_elements(api)
-        use_seats(api)
-    if "X-Kvorum-After:" in offered[f"GET {KEY}"]:
-        use_known_writes(api)
-    if "?lastEventId" in offered.get("GET /tables/{table}/changes", ()):
-        resumed = {"wait": "0", "lastEventId": ""}
-        api.ask("GET /tables/{table}/changes", place={"table": "http-atomic"}, query=resumed)
+    use_elements(api)
+    use_seats(api)
+    use_known_writes(api)
+    resumed = {"wait": "0", "lastEventId": ""}
+    api.ask("GET /tables/{table}/changes", place={"table": "http-atomic"}, query=resumed)
 
     for number in range(3):
         api.ask(
@@ -146,7 +142,10 @@ def use_key(api: Api, path: str, place: dict[str, str]) -> None:
     api.ask(f"GET {path}", 304, place=place, headers=unchanged)
     api.ask(f"HEAD {path}", 304, place=place, query=READ, headers=unchanged)
 
-    api.ask(f"PUT {path}", 204, place=place, body=b"pen", kind="application/octet-stream")
+    blind = {"replace": "false"}
+    api.ask(
+        f"PUT {path}", 204, place=place, query=blind, body=b"pen", kind="application/octet-stream"
+    )
     several = api.ask(f"GET {path}", 300, place=place, headers={"Accept": "application/json"})
     siblings = several.json()["siblings"]
     assert sorted(sibling["value"]["text"] for sibling in siblings) == ["book", "pen"]
@@ -319,16 +318,12 @@ def use_value_and_item_editors(api: Api, client: Client) -> None:
     assert changed.json()["attributes"] == ["age"]
 
 
-def use_administration_port(api: Api, offered: Promises) -> None:
-    if "POST /api/elements" in offered:
-        use_element_editor(api)
-    if "GET /api/top" in offered:
-        assert len(api.ask("GET /api/top", query={"seconds": "1", "limit": "3"}).json()["keys"]) < 4
-    if "GET /metrics/targets" in offered:
-        groups = api.ask("GET /metrics/targets").json()
-        assert sum(len(group["targets"]) for group in groups) == 3
-    if "GET /api/consumers" in offered:
-        assert isinstance(api.ask("GET /api/consumers").json(), list)
+def use_administration_port(api: Api) -> None:
+    use_element_editor(api)
+    assert len(api.ask("GET /api/top", query={"seconds": "1", "limit": "3"}).json()["keys"]) < 4
+    groups = api.ask("GET /metrics/targets").json()
+    assert sum(len(group["targets"]) for group in groups) == 3
+    assert isinstance(api.ask("GET /api/consumers").json(), list)
     for path in (
         "/",
         "/health",
@@ -348,9 +343,8 @@ def use_administration_port(api: Api, offered: Promises) -> None:
         "/data.js",
     ):
         assert api.ask(f"GET {path}").body
-    if "200 .moves.limited_by" in offered["GET /api/status"]:
-        node = api.ask("GET /api/status").json()["nodes"]["a"]
-        assert {"transfer_rate", "transfer_limit"} <= node.keys()
+    node = api.ask("GET /api/status").json()["nodes"]["a"]
+    assert {"transfer_rate", "transfer_limit"} <= node.keys()
     assert b"kvorum_puts_total" in api.ask("GET /metrics").body
     api.ask("GET /api/events", query={"after": "0"})
     api.ask("GET /api/history", query={"after": "0"})

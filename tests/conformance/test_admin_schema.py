@@ -17,7 +17,7 @@ from tests.support.processes.http import ask
 from tests.support.schemas import check_answer, run_schemathesis
 from tests.support.waiting import wait_until
 
-OPERATIONS = 30
+OPERATIONS = 31
 
 
 @pytest.mark.long
@@ -47,7 +47,7 @@ def test_responses_of_a_degraded_cluster_match_the_schema() -> None:
         with cluster.connect("a") as client:
             rows = client.table("default")
             rows.put("alice", b"book")
-            rows.put("alice", b"\xff")
+            rows.put("alice", b"\xff", context=None)
             rows.delete("gone")
             rows.put("gone", b"pen", ttl_seconds=3600)
             client.create_table("carts", resolution="map")

@@ -78,9 +78,10 @@ def test_put_with_the_context_of_the_previous_put_replaces_its_value(table: Any,
     assert table.get(key).values == (b"4",)
 
 
-def test_puts_without_context_create_siblings(table: Any, key: str) -> None:
+def test_only_blind_puts_create_siblings(table: Any, key: str) -> None:
+    table.put(key, b"replaced")
     table.put(key, b"one")
-    table.put(key, b"two")
+    table.put(key, b"two", context=None)
     found = table.get(key)
     assert sorted(found.values) == [b"one", b"two"]
     with pytest.raises(kvorum.SiblingsError) as raised:
@@ -92,7 +93,7 @@ def test_puts_without_context_create_siblings(table: Any, key: str) -> None:
 
 def test_set_replaces_all_siblings(table: Any, key: str) -> None:
     table.put(key, b"one")
-    table.put(key, b"two")
+    table.put(key, b"two", context=None)
     stored = table.set(key, b"three", ttl_seconds=timedelta(hours=1))
     found = table.get(key)
     assert (found.values, stored.value) == ((b"three",), b"three")
@@ -111,11 +112,17 @@ def test_touch_changes_the_expiry_and_keeps_the_value(client: Any, name: str, ke
         found = table.get(key)
         assert found.value == value
         assert found.expires_at - before.expires_at > timedelta(minutes=118)
-        assert table.touch(key).acks
-        assert (table.get(key).expires_at is None) == (table.name == "default")
+        assert table.touch(key, kvorum.FOREVER).acks
+        assert table.get(key).expires_at is None
+        if table.name == "default":
+            with pytest.raises(kvorum.BadRequest, match="FOREVER"):
+                table.touch(key)
+        else:
+            assert table.touch(key).acks
+            assert table.get(key).expires_at is not None
         with pytest.raises(TypeError, match="write ttl_seconds="):
             table.touch(key, expire=5)
-        table.put(key, value * 2)
+        table.put(key, value * 2, context=None)
         if table.name == "default":
             with pytest.raises(kvorum.TooManySiblings, match="2 siblings"):
                 table.touch(key, 60)
@@ -133,7 +140,7 @@ def test_tables_are_listed_with_their_sizes(client: Any, name: str) -> None:
 def test_bulk_delete_removes_all_valid_keys_and_reports_invalid_ones(table: Any, key: str) -> None:
     keys = [f"{key}-{number}" for number in range(300)]
     table.set_many(dict.fromkeys(keys, b"book"))
-    table.put(keys[0], b"pen")
+    table.put(keys[0], b"pen", context=None)
     assert all(stored.acks for stored in table.delete_many(keys))
     assert not any(table.get_many(keys))
     *_, refused = table.delete_many([*keys, ""], return_exceptions=True)
@@ -155,7 +162,7 @@ def test_repeating_a_bulk_set_creates_no_siblings(table: Any, key: str) -> None:
 def test_json_values_are_encoded_and_decoded(client: Any, key: str) -> None:
     prefs = client.table("default", values=kvorum.JSON)
     prefs.put(key, ["book"])
-    prefs.put(key, ["pen"])
+    prefs.put(key, ["pen"], context=None)
     stored = prefs.update(key, lambda carts: sorted(item for cart in carts for item in cart))
     assert stored.value == prefs.get(key).value == ["book", "pen"]
     found = client.table("default").get(key)
@@ -218,7 +225,7 @@ def test_table_supports_dict_syntax_and_explains_unsupported_uses(
             with pytest.raises(KeyError, match=key):
                 missing()
         table.put(key, b"one")
-        table.put(key, b"two")
+        table.put(key, b"two", context=None)
         with pytest.raises(kvorum.SiblingsError):
             _ = table[key]
         with pytest.raises(TypeError, match=r"Write `found = table\.get"):
@@ -258,7 +265,7 @@ def test_two_puts_with_the_same_context_become_siblings(table: Any, key: str) ->
 
 def test_delete_with_context_removes_only_the_values_it_covers(table: Any, key: str) -> None:
     context = table.put(key, b"one").context
-    table.put(key, b"two")
+    table.put(key, b"two", context=None)
     table.delete(key, context=context)
     found = table.get(key)
     assert found.values == (b"two",)
@@ -267,7 +274,7 @@ def test_delete_with_context_removes_only_the_values_it_covers(table: Any, key: 
 
 def test_delete_without_context_removes_all_siblings(table: Any, key: str) -> None:
     table.put(key, b"one")
-    table.put(key, b"two")
+    table.put(key, b"two", context=None)
     table.delete(key)
     found = table.get(key)
     assert (found.values, found.deleted) == ((), True)
@@ -275,14 +282,17 @@ def test_delete_without_context_removes_all_siblings(table: Any, key: str) -> No
     assert table.get(key).value == b"three"
 
 
-def test_update_merges_siblings_and_deletes_the_key_if_the_function_returns_none(
+def test_update_merges_siblings_and_deletes_the_key_if_the_function_returns_delete(
     table: Any, key: str
 ) -> None:
     table.put(key, b"pen")
-    table.put(key, b"book")
+    table.put(key, b"book", context=None)
     table.update(key, lambda values: b"+".join(sorted(values)))
     assert table.get(key).value == b"book+pen"
-    table.update(key, lambda values: None)
+    with pytest.raises(kvorum.BadRequest, match=r"kvorum\.DELETE"):
+        table.update(key, lambda values: None)
+    assert table.get(key).value == b"book+pen"
+    table.update(key, lambda values: kvorum.DELETE)
     assert table.get(key).deleted
 
 
@@ -535,3 +545,14 @@ def _write_later(
 ) -> None:
     wait(0.2)
     table.set(key, value)
+
+
+def test_loop_does_not_meet_the_records_that_it_moves(table: Any, key: str) -> None:
+    numbers = [b"%02d" % number for number in range(10)]
+    table.set_many({(key, number): number for number in numbers})
+    seen = []
+    for record in table.range(key, limit=20, first_page_size=2):
+        seen.append(record.value)
+        table.set(key, record.value, sort_key=b"later " + record.sort_key)
+        table.delete(key, sort_key=record.sort_key)
+    assert seen == numbers

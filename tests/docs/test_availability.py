@@ -26,6 +26,7 @@ ROWS = {
         "3 nodes, two dead",
         "6 nodes, two owners dead",
         "6 nodes, three owners dead, old client",
+        "6 nodes, link between owners broken",
         "6 nodes, cut off with two owners",
         "6 nodes, cut off with an owner and a fallback, old client",
         "3 nodes, own node cut off",
@@ -45,7 +46,12 @@ COLUMNS = {
     "Atomic": ("atomic get", "atomic set"),
     "Create a table": ("create_table", "create_table"),
 }
-MEANINGS = {"Yes": (True, True), "Only reads": (True, False), "No": (False, False)}
+MEANINGS = {
+    "Yes": (True, True),
+    "Only reads": (True, False),
+    "Only writes": (False, True),
+    "No": (False, False),
+}
 
 
 def documented(heading: str) -> list[dict[str, str]]:
@@ -70,7 +76,7 @@ def test_documented_availability_agrees_with_the_rule_and_the_results(heading: s
     needs = {call.name: call.needs for call in CALLS}
     for name, row in zip(ROWS[heading], documented(heading), strict=True):
         rule = Rule(situations[name], placement_of(situations[name].shape))
-        assert ("miss earlier writes" in row["Sloppy"]) == ("s" in stored[f"{name}: siblings get"])
+        assert "s" not in stored[f"{name}: siblings get"], f"{name}: a default get is stale"
         for column, text in row.items():
             for call, works in zip(COLUMNS[column], MEANINGS[text.split(",")[0]], strict=True):
                 cell, expected = f"{name}: {call}", Available.YES if works else Available.NO

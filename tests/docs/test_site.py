@@ -39,8 +39,8 @@ def test_only_linked_deployment_files_are_published():
     published = site_pages.sources()
     unit = "deploy/systemd/kvorum@.service"
     assert (ROOT / unit).read_text() in site_pages.page_text(published[f"{unit}.md"])
-    assert (ROOT / "deploy" / "compose" / "tls.yaml").exists()
-    assert "deploy/compose/tls.yaml" not in published.values()
+    assert (ROOT / "deploy" / "compose" / "insecure.yaml").exists()
+    assert "deploy/compose/insecure.yaml" not in published.values()
 
 
 def test_contents_of_numbered_steps_get_the_indentation_that_mkdocs_needs():

@@ -71,7 +71,10 @@ def test_fastapi_example_serves_shopping_carts(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_flask_example_keeps_the_session_after_login(tmp_path: Path) -> None:
+def test_flask_example_keeps_the_session_after_login(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FLASK_SECRET_KEY", "secret")
     with serving(tmp_path, "flask", f"--app={EXAMPLES / 'web_flask'}", "run") as url:
         status, _, cookie = send_request("POST", f"{url}/login", b"name=alice")
         assert status == 200

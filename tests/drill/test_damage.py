@@ -13,7 +13,6 @@ def running_resource_tracker():
     resource_tracker.ensure_running()
 
 
-@pytest.mark.parametrize("layout", ["ring", "table"])
 @pytest.mark.parametrize("engine", ["lmdb", "rocksdb"])
-def test_damaged_files_cause_no_wrong_answer_and_are_repaired(engine, layout):
-    assert run_drill(engine, 6, 1, print, layout=layout)["refilled"]
+def test_damaged_files_cause_no_wrong_answer_and_are_repaired(engine):
+    assert run_drill(engine, 6, 1, print)["refilled"]

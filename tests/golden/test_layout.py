@@ -19,7 +19,7 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.server.disk.datadir import open_data
 from kvorum.server.disk.engine_migration import migrate
 from kvorum.server.disk.inspect import inspect_data_dir
-from kvorum.storage.stored_keys import Layout
+from kvorum.storage.identity import Layout
 from tests.support.records import dot, value
 
 SAMPLE = Path(__file__).parent / "layout" / "v1.tar.xz"
@@ -56,7 +56,7 @@ def test_directory_has_its_records_also_after_a_change_of_the_engine(
     migrate(folder / name, engine, NodeConfig(), lambda done, total: None)
     summary = inspect_data_dir(folder / name, NodeConfig())
     assert (summary.identity.format, summary.identity.layout) == (3, Layout.TABLE)
-    assert summary.is_converting == (name == "halfway")
+    assert summary.is_converting == (name == "halfway" and engine == "lmdb")
     assert sum(table.records for table in summary.tables) == len(expected)
 
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], folder / name, "", NodeConfig())

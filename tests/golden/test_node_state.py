@@ -9,6 +9,8 @@ import pytest
 from kvorum.api.dynamodb.store.catalog import TableRecord
 from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.backup.last_restorable import LastRestorable
+from kvorum.model.keyspace import SPACE_USERS
+from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.health.rollbacks import Rollbacks, RollbackState
 from kvorum.storage.identity import CleanStop
 from kvorum.storage.wal_records import Logged, decode_frames
@@ -39,6 +41,38 @@ def test_node_starts_with_the_stored_state():
     assert LastRestorable(node).period == RestorablePeriod(1, 2, 4_000_000_000)
 
 
+@pytest.mark.parametrize(("row", "is_upgraded"), [(b"\x01", True), (None, False)])
+def test_store_without_a_revision_waits_for_the_upgrade_of_its_peers(row, is_upgraded):
+    harness = OneNode()
+    assert harness.node.store.get(b"\x00revision") == b"\x01"
+    if row is None:
+        harness.node.store.delete(b"\x00revision")
+    harness.sync()
+    assert harness.restart().node.is_upgraded == is_upgraded
+
+
+@pytest.mark.parametrize(
+    ("row", "keys"),
+    [
+        (
+            b"\x97\xa4shop\xa0\x01\x01\x01\x00\x92\x00\x00",
+            {"shop.1": "0h0r66sUmSRamY0blcpdApR0Dfo"},
+        ),
+        (
+            b"\x98\xa4shop\xa0\x01\x01\x02\x00\x92\x00\x00\x91\x92\x02\xce\x5a\x17\x5a\x17",
+            {"shop.1": "0h0r66sUmSRamY0blcpdApR0Dfo", "shop.2": "WhdaF3tsnj7fdxQyh_TdYmooU_g"},
+        ),
+    ],
+    ids=["format 1", "format 2"],
+)
+def test_node_accepts_the_keys_of_a_stored_user(row, keys):
+    harness = OneNode()
+    harness.node.store.put(SPACE_USERS + b"shop\0", row)
+    harness.sync()
+    access = Access(harness.restart().node, (b"secret",), is_required=True)
+    assert all(access.log_in(name, key, "") for name, key in keys.items())
+
+
 def test_node_starts_with_the_partitions_that_have_lost_records():
     harness = OneNode(adopts=False)
     harness.node.store.put(b"\x00lost", b"\x05")
@@ -48,17 +82,17 @@ def test_node_starts_with_the_partitions_that_have_lost_records():
 
 
 @pytest.mark.parametrize(
-    ("row", "upgraded"),
+    "row",
     [
-        (b"\x92\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!", []),
-        (b"\x93\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!\x92\x02\x03", [2, 3]),
+        b"\x92\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!",
+        b"\x93\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!\x92\x02\x03",
     ],
     ids=["format 1", "format 2"],
 )
-def test_rollback_state_is_read(row: bytes, upgraded: list[int]):
+def test_rollback_state_is_read(row: bytes):
     node = OneNode().node
     node.store.put(b"\x00rollback", row)
-    assert Rollbacks(node)._state == RollbackState(1_800_000_000, [b"a nonce!"], upgraded)
+    assert Rollbacks(node)._state == RollbackState(1_800_000_000, [b"a nonce!"])
 
 
 def test_clean_stop_marker_lists_the_readers_of_the_log():

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,10 +14,12 @@ from threading import Event
 import pytest
 
 import kvorum
+from tests.compatibility.release_order import COMMITS
 from tests.support.kubernetes import api
 from tests.support.kubernetes.application import Application
-from tests.support.kubernetes.installation import DEPLOY, SHARED_CORES, Installation
+from tests.support.kubernetes.installation import SHARED_CORES, Installation
 from tests.support.kubernetes.sandbox import claimed_folder
+from tests.support.kubernetes.tools import follow_manual
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
@@ -162,53 +163,29 @@ def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -
         cluster.wait_for("new rights", lambda: all("app*" not in u.rights for u in client.users()))
 
 
-def test_manifests_with_member_script_are_upgraded_in_place(cluster: Installation) -> None:
-    """Follows ``deploy/early-builds.md``. The old pods run the old source code."""
-    cluster.check_out("4d77673")
-    shutil.copytree(cluster.folder / "deploy" / "kubernetes", cluster.folder, dirs_exist_ok=True)
-    manifest, anchor = cluster.folder / "kvorum.yaml", "env: &environment\n"
-    old_code = f"{anchor}            - {{name: PYTHONPATH, value: {cluster.folder / 'src'}}}\n"
-    manifest.write_text(manifest.read_text().replace(anchor, old_code))
-    members = [f"--node=kvorum-{ordinal}={node}" for ordinal, node in enumerate(cluster.nodes)]
-    cluster.run("kvorum", "init", "topology.json", "--partitions=16", *members)
-    cluster.kubectl("apply", "-k", ".")
-    check = ("kvorum", "status", "--check", "--wait=10min", f"--nodes={','.join(cluster.nodes)}")
-    cluster.run(*check)
-    with cluster.connect() as client:
-        client.table("default").put("key", b"kept")
-    disks = [member.disk for member in cluster.topology().members]
+def test_running_release_of_chart_0_8_0_is_upgraded(cluster: Installation) -> None:
+    """The volumes move to RocksDB, except for one whose node sees too little room."""
 
-    strategy = '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}'
-    cluster.kubectl("patch", "statefulset", "kvorum", "-p", strategy)
-    shutil.copytree(DEPLOY / "kubernetes", cluster.folder, dirs_exist_ok=True)
-    cluster.kubectl("apply", "-k", ".")
-    cluster.kubectl("delete", "pod", *cluster.pods())  # They are too old for a rolling upgrade.
-    cluster.kubectl(
-        "patch", "statefulset", "kvorum", "-p", strategy.replace("OnDelete", "RollingUpdate")
-    )
-    cluster.wait_until_settled(3)
-    assert [member.disk for member in cluster.topology().members] == disks
-    with cluster.connect() as client:
-        assert client.table("default").get("key").value == b"kept"
+    def engines() -> list[str]:
+        claims = api.call(f"{cluster.path}/persistentvolumeclaims")["items"]
+        return [claim["metadata"]["annotations"]["kvorum/engine"] for claim in claims]
 
-
-def test_running_release_of_chart_0_6_0_is_upgraded(cluster: Installation) -> None:
-    """The old pods run the old source code."""
-    old = cluster.check_out("130550c")
-    chart = old / "deploy" / "helm" / "kvorum"
-    file, anchor = chart / "templates" / "_definitions.tpl", "- {name: POD_UID"
-    old_code = f"- {{name: PYTHONPATH, value: {old / 'src'}}}\n{anchor}"
-    file.write_text(file.read_text().replace(anchor, old_code))
-    cluster.install(*SHARED_CORES, chart=chart)
+    cluster.install(*SHARED_CORES, chart=cluster.chart_of(COMMITS["0.8.0"]))
     cluster.wait_until_settled(3)
     secret, pods = api.secret(cluster.namespace, "kvorum-cluster"), cluster.pod_ids()
+    small = claimed_folder(cluster.namespace, "data-kvorum-1") / "node" / "engine-rocksdb"
+    small.mkdir()
+    cluster.run("mount", "-n", "-t", "tmpfs", "-o", "size=512k,mode=777", "tmpfs", str(small))
     with Application(cluster, pause_seconds=2) as application:
-        cluster.upgrade("image.tag=v2")
+        follow_manual(cluster, "Upgrade and drain")
         cluster.wait_until_settled(3)
     assert not application.failures
     assert pods.isdisjoint(cluster.pod_ids())
     assert api.secret(cluster.namespace, "kvorum-cluster") == secret
     assert not cluster.events("ScaledBack")
+    cluster.wait_for("recorded engines", lambda: engines() == ["rocksdb", "lmdb", "rocksdb"])
+    with cluster.connect() as client:
+        assert "free bytes" in client.status("kvorum-1").conversion_obstacle
 
 
 def test_pod_that_reaches_no_peer_can_be_deleted(cluster: Installation) -> None:

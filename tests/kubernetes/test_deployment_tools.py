@@ -1,7 +1,10 @@
 """Helm, Argo CD and kubectl install the chart, and change its size only when they are told to."""
 
+from functools import partial
+
 import pytest
 
+from tests.compatibility.release_order import COMMITS
 from tests.support.kubernetes import api
 from tests.support.kubernetes.installation import SHARED_CORES, STATEFUL_SET, Installation
 from tests.support.kubernetes.tools import apply, follow_manual, render, sync_like_argo_cd
@@ -16,7 +19,7 @@ def test_argo_cd_starts_a_cluster_and_keeps_its_guards(cluster: Installation) ->
     sync_like_argo_cd(cluster, render(cluster, ",".join(SHARED_CORES)))
     cluster.fetch_cluster_file()
     cluster.wait_until_settled(3)
-    with pytest.raises(RuntimeError, match="engine=lmdb"):
+    with pytest.raises(RuntimeError, match="engine=rocksdb"):
         sync_like_argo_cd(cluster, render(cluster, "engine=sqlite"))
 
     cluster.scale(0)
@@ -84,32 +87,45 @@ def test_pods_restore_the_size_of_a_replaced_or_recreated_stateful_set(
     assert not cluster.events("Scaling")
 
 
-@pytest.mark.parametrize("tool", ["server", "client", "autoscaled", "kubectl"])
-def test_upgrade_from_chart_0_2_0_deletes_no_pod(cluster: Installation, tool: str) -> None:
-    old = cluster.check_out("2fed12b") / "deploy" / "helm" / "kvorum"
-    if tool == "kubectl":
+@pytest.mark.parametrize("tool", ["helm", "argo"])
+def test_upgrade_from_chart_0_2_0_is_refused_and_deletes_no_pod(
+    cluster: Installation, tool: str
+) -> None:
+    old = cluster.chart_of(COMMITS["0.2.0"])
+    if tool == "argo":
         sync_like_argo_cd(cluster, render(cluster, NO_NODES, old))
-    elif tool == "autoscaled":
-        cluster.install(
-            NO_NODES, "autoscaling.enabled=true,partitions=128", chart=old, server_side=False
-        )
+        upgrade = partial(sync_like_argo_cd, cluster, render(cluster, NO_NODES))
     else:
-        cluster.install(NO_NODES, chart=old, server_side=tool == "server")
+        cluster.install(NO_NODES, chart=old, server_side=False)
+        upgrade = partial(cluster.upgrade, "image.tag=v2")
     cluster.wait_for("pods", lambda: len(cluster.pods()) == 3)
-    before = cluster.pod_ids(), api.secret(cluster.namespace, "kvorum-cluster")
-    if tool == "kubectl":
-        (cluster.folder / "values.yaml").write_text("image: {repository: kvorum}")
-        follow_manual(cluster, "Argo CD and kubectl")
-        apply(cluster, render(cluster, NO_NODES))
-    else:
-        cluster.upgrade("backup.keep=7d")
-    if tool == "autoscaled":
-        cluster.helm("rollback", "kvorum")
-    elif tool == "client":
-        cluster.upgrade("backup.keep=8d", "--server-side=true")
-        cluster.kubectl("annotate", STATEFUL_SET, "kvorum/renders-replicas-")
-        cluster.upgrade("backup.keep=9d")
-    assert cluster.size() == 3
-    assert (cluster.pod_ids(), api.secret(cluster.namespace, "kvorum-cluster")) == before
-    if tool in ("server", "client"):
-        check_rollback(cluster)
+    pods = cluster.pod_ids()
+    with pytest.raises(RuntimeError, match="all pods stopped"):
+        upgrade()
+    assert (cluster.size(), cluster.pod_ids()) == (3, pods)
+
+
+@pytest.mark.parametrize(
+    ("release", "cause"), [("0.2.0", "chart 0.2.0"), ("0.7.0", "before 0.8.0")], ids=["2", "7"]
+)
+def test_old_release_is_upgraded_only_with_all_pods_stopped(
+    cluster: Installation, release: str, cause: str
+) -> None:
+    cluster.install(*SHARED_CORES, chart=cluster.chart_of(COMMITS[release]), server_side=False)
+    cluster.wait_for("pods", lambda: cluster.stateful_set()["status"].get("readyReplicas") == 3)
+    login = (f"KVORUM_NODES={','.join(cluster.nodes)}", f"KVORUM_SECURE={cluster.cluster_file}")
+    old_command = ("env", f"PYTHONPATH={cluster.folder / 'src'}", *login, "kvorum")
+    cluster.run(*old_command, "status", "--check", "--wait=10min")
+    cluster.run(*old_command, "put", "key", "kept")
+    pods, secret = cluster.pod_ids(), api.secret(cluster.namespace, "kvorum-cluster")
+
+    with pytest.raises(RuntimeError) as refusal:
+        cluster.upgrade("image.tag=v2")
+    assert cause in f"{refusal.value} {cluster.logs('kvorum-bootstrap-*')}"
+    assert cluster.pod_ids() == pods
+
+    follow_manual(cluster, "Upgrade with all pods stopped")
+    cluster.wait_until_settled(3)
+    assert api.secret(cluster.namespace, "kvorum-cluster") == secret
+    with cluster.connect() as client:
+        assert client.table("default").get("key").value == b"kept"

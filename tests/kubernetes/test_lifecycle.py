@@ -1,17 +1,17 @@
 """Installing, scaling, restarting and uninstalling, with Kubernetes' real controllers."""
 
+import json
 import os
 import random
-import shutil
 import signal
 import time
 
 import pytest
 
 import kvorum
-from tests.support.kubernetes import api
 from tests.support.kubernetes.application import Application
-from tests.support.kubernetes.installation import DEPLOY, SHARED_CORES, STATEFUL_SET, Installation
+from tests.support.kubernetes.installation import SHARED_CORES, STATEFUL_SET, Installation
+from tests.support.kubernetes.tools import follow_manual
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 SEEDS = range(int(os.environ.get("KVORUM_TEST_SEQUENCES", "1")))
@@ -69,7 +69,7 @@ def test_reinstalled_chart_finds_its_data_and_keys(cluster: Installation) -> Non
     }
     assert {member.id: member.zone for member in topology.members} == zones
     assert all(len({zones[owner] for owner in entry.owners}) == 3 for entry in topology.partitions)
-    url = api.secret(cluster.namespace, "kvorum-user-app")["url"]
+    url = cluster.credentials()["url"]
 
     def write() -> bool:
         with kvorum.connect(url) as client:
@@ -91,27 +91,13 @@ def test_reinstalled_chart_finds_its_data_and_keys(cluster: Installation) -> Non
         cluster.wait_for("data", lambda: all(client.table("app").get_many(KEYS)))
 
 
-def apply_manifests(cluster: Installation) -> None:
-    """Install ``deploy/kubernetes`` with TLS and backups, as ``deploy/README.md`` describes."""
-    shutil.copytree(DEPLOY / "kubernetes", cluster.folder, dirs_exist_ok=True)
-    for name, old, new in (
-        ("kustomization.yaml", "# components:", "components:"),
-        ("kustomization.yaml", "# - backup", "- backup"),
-        ("backup.yaml", " /backup", " /var/lib/backup"),  # The stand-in cannot mount /backup.
-    ):
-        file = cluster.folder / name
-        file.write_text(file.read_text().replace(old, new))
-    members = [f"--node=kvorum-{ordinal}={node}" for ordinal, node in enumerate(cluster.nodes)]
-    cluster.run("kvorum", "init", "topology.json", "--partitions=16", *members)
-    cluster.run("kvorum", "secure", "init", "cluster.pem")
-    cluster.kubectl("create", "secret", "generic", "kvorum-tls", "--from-file=cluster.pem")
-    cluster.kubectl("apply", "-k", ".")
-
-
-def test_plain_manifests_wait_for_a_stopped_node_and_remove_a_crashed_one(
+def test_rendered_chart_waits_for_a_stopped_node_and_removes_a_crashed_one(
     cluster: Installation,
 ) -> None:
-    apply_manifests(cluster)
+    values = {"image": {"repository": "kvorum"}, "partitions": 16, "backup": {"enabled": True}}
+    (cluster.folder / "values.yaml").write_text(json.dumps(values))
+    follow_manual(cluster, "Argo CD and kubectl")
+    cluster.fetch_cluster_file()
     cluster.scale(4)
     cluster.wait_until_settled(4)
     with pytest.raises(kvorum.KvorumError):

@@ -3,10 +3,12 @@
 import os
 import signal
 import time
+from contextlib import suppress
 
 import pytest
 
 import kvorum
+from tests.compatibility.release_order import COMMITS
 from tests.support.kubernetes import api
 from tests.support.kubernetes.installation import SHARED_CORES, Installation
 from tests.support.kubernetes.sandbox import claimed_folder
@@ -66,6 +68,40 @@ def test_backup_is_restored_into_a_new_release(cluster: Installation) -> None:
     old, new = (
         api.secret(cluster.namespace, f"{name}-user-app") for name in ("kvorum", "kvorum-new")
     )
-    assert new["password"] == old["password"]
+    assert new["password"] != old["password"]
+    assert "kvorum://" not in cluster.logs()
+    assert new["password"] not in cluster.logs()
+    moved = new["url"].replace(
+        "{username}:{password}".format_map(new), "{username}:{password}".format_map(old)
+    )
+    with pytest.raises(kvorum.NotAllowed), kvorum.connect(moved, timeout_seconds=60) as client:
+        client.tables()
     with kvorum.connect(new["url"], timeout_seconds=60) as client:
         check_data(client)
+
+
+def test_user_who_leaves_the_values_loses_access_and_returns_with_a_new_key(
+    cluster: Installation,
+) -> None:
+    """The user is removed by the upgrade from 0.8.0, whose other keys stay valid."""
+
+    def is_accepted(url: str) -> bool:
+        with suppress(kvorum.NotAllowed), kvorum.connect(url, timeout_seconds=60) as client:
+            return bool(client.tables())
+        return False
+
+    values = ",".join(["image.repository=kvorum,partitions=16,replicas=1", *SHARED_CORES])
+    cluster.install(values, "users.jobs.read={default}", chart=cluster.chart_of(COMMITS["0.8.0"]))
+    cluster.wait_until_settled(1)
+    app, first = cluster.credentials(), cluster.credentials("jobs")["url"]
+    cluster.wait_for("first key", lambda: is_accepted(first))
+    cluster.upgrade(f"{values},image.tag=v2", "--reset-values")
+    cluster.wait_until_settled(1)
+    cluster.wait_for("removal", lambda: not is_accepted(first))
+    cluster.upgrade("users.jobs.read={default}")
+    cluster.wait_until_settled(1)
+    cluster.wait_for("new key", lambda: is_accepted(cluster.credentials("jobs")["url"]))
+    assert not is_accepted(first)
+    assert cluster.credentials() == app
+    assert is_accepted(app["url"])
+    assert app["password"] not in cluster.logs()

@@ -6,6 +6,7 @@ import subprocess
 import pytest
 import yaml
 
+from kvorum.base.config import NodeConfig, check_config
 from kvorum.evaluate.daily_cycle import SCALE_DOWN, SCALE_UP
 from tests.support.kubernetes.installation import CHART
 from tests.support.requirements import KUBERNETES_PROGRAMS, requires
@@ -29,6 +30,8 @@ def specs(values: str) -> dict[str, dict]:
     ("values", "named"),
     [
         ("image.repository=", "image.repository"),
+        ("podSecurityContext=null", "--reset-then-reuse-values"),
+        ("securityContext=null", "--reset-then-reuse-values"),
         ("replicaCount=5", "replicaCount"),
         ("partitions=1000", "partitions"),
         ("engine=memory", "engine"),
@@ -60,6 +63,16 @@ def test_daily_cycle_is_simulated_with_the_defaults_of_the_chart() -> None:
         [policy] = behavior[direction]["policies"]
         window = behavior[direction]["stabilizationWindowSeconds"]
         assert (window, policy["value"], policy["periodSeconds"]) == simulated
+
+
+@pytest.mark.parametrize(
+    ("values", "options"), [("replicas=3", []), ("engine=lmdb", ["--engine=lmdb"])]
+)
+def test_node_gets_an_engine_only_if_one_is_chosen_and_has_days_to_convert(values, options) -> None:
+    [node] = specs(values)["StatefulSet"]["template"]["spec"]["containers"]
+    assert [word for word in node["command"] if word.startswith("--engine")] == options
+    probe = node["startupProbe"]
+    assert probe["periodSeconds"] * probe["failureThreshold"] >= 7 * 24 * 3600
 
 
 def test_node_requires_tls_and_cannot_read_the_key_of_the_ca() -> None:
@@ -98,6 +111,14 @@ def test_security_context_of_every_pod_is_a_value() -> None:
             assert container["securityContext"]["runAsGroup"] == 7
 
 
-def test_values_of_an_earlier_chart_get_the_default_security_contexts() -> None:
-    earlier = specs("podSecurityContext=null,securityContext=null,restore=null")
-    assert earlier["StatefulSet"] == specs("replicas=3")["StatefulSet"]
+@pytest.mark.parametrize("mode", ["required", "optional", "disabled"])
+def test_nodes_accept_the_names_of_their_services_unless_tls_is_required(mode: str) -> None:
+    values = f"tls.mode={mode},tls.extraHosts={{db.example,::1}},settings.http_hosts=own.example"
+    [node] = specs(values)["StatefulSet"]["template"]["spec"]["containers"]
+    [hosts] = [entry["value"] for entry in node["env"] if entry["name"] == "KVORUM_HTTP_HOSTS"]
+    assert ("--allow-insecure-network" in node["command"]) == (mode != "required")
+    if mode == "required":
+        assert hosts == "own.example"
+    else:
+        assert {"shop-kvorum-ready.default", "db.example", "own.example"} < {*hosts.split(",")}
+        check_config(NodeConfig(http_hosts=hosts.replace("$(POD_NAME)", "shop-kvorum-0")))

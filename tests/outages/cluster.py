@@ -34,7 +34,7 @@ def _plan(shape: Shape, default: Plan) -> Plan:
         members=len(shape.nodes),
         n=3,
         partitions=PARTITIONS,
-        tables=(TablePlan("default", 2, 2, Durability.ONE),),
+        tables=(TablePlan("default", 2, 2, Durability.QUORUM),),
         delay=250,
         disk_delay=2_000,
         steady=True,
@@ -64,6 +64,7 @@ class OutageCluster(Cluster):
             self._machine(node).should_run = False
         self.beside = "a"
         self._reaches_all = False
+        self._broken_link: list[tuple[int, int]] = []  # Both directions, as pairs of members.
         self.login = OWNER, key_of(SECRET, OWNER, 0)  # For new clients, if the cluster has users.
         self._key_partition = next(
             number
@@ -151,6 +152,10 @@ class OutageCluster(Cluster):
             self.pause(situation.frozen, at_once=True)
         if situation.cut_off:
             self.partition(situation.cut_off, at_once=True)
+        if situation.broken_link:
+            one, other = (self._machine(node).member for node in situation.broken_link)
+            self._broken_link = [(one, other), (other, one)]
+            self._world.network.cut(self._broken_link)
         if starting := situation.restarted + situation.new_disk:
             self.sleep(NOTICE_SECONDS)
             self.kill(starting, at_once=True)
@@ -164,6 +169,7 @@ class OutageCluster(Cluster):
 
     def repair(self) -> None:
         """End the faults, and return when the replicas are equal."""
+        self._world.network.heal(self._broken_link)
         self.heal(at_once=True)
         for node in self.shape.never_started:
             self._machine(node).should_run = True

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-import kvorum
 from tests.outages.application import Application, Call, WrongResult, expect
 from tests.outages.cluster import DynamoDBError
 from tests.outages.rule import Need, Role
@@ -12,6 +11,7 @@ ORDERS: Final = {"TableName": "orders"}  # It has a stream.
 PEOPLE: Final = {"TableName": "people"}  # It has a global secondary index.
 ARTICLES: Final = {"TableName": "articles"}  # It has a vector index.
 VECTOR: Final = [{"N": "1"}]
+REPEATED_REQUESTS: Final = 8
 ITEM: Final = (Role.LEADER, Role.DESCRIPTION)
 CATALOG: Final = (Role.CATALOG,)
 
@@ -63,8 +63,8 @@ def prepare(app: Application) -> None:
     app.dynamodb("PutItem", **ORDERS, Item=key(app))
     app.dynamodb("PutItem", **person(app))
     app.saved["stream"] = created["TableDescription"]["LatestStreamArn"]
-    if kvorum.__version__ == "0.5.0" or app.cluster.shape.never_started:
-        return  # A vector index requires that all nodes are known to run a later release.
+    if app.cluster.shape.never_started:
+        return  # 0.8.0, with which the table can be compared, would refuse a vector index.
     vectors = {
         "IndexName": "similar",
         "VectorAttribute": {"AttributeName": "embedding"},
@@ -80,6 +80,12 @@ def use_all_tables(app: Application) -> None:
     """Let the application's node see the descriptions of the tables."""
     for table in ("orders", "people"):
         app.dynamodb("GetItem", TableName=table, Key=key(app, table))
+
+
+def repeat_requests(app: Application) -> None:
+    """Keep the partition of the calls' keys busy, without changing any data."""
+    for _ in range(REPEATED_REQUESTS):
+        app.dynamodb("PutItem", **ORDERS, Item=key(app))
 
 
 def read_stream(app: Application) -> None:

@@ -114,6 +114,8 @@ def _run_call(app: Application, situation: Situation, call: Call) -> Result:
         try:
             if not situation.old_client:
                 app.connect()
+            if situation.broken_link:
+                dynamodb_calls.repeat_requests(app)
             call.run(app)
         except DynamoDBError as error:
             outcome, text = error.args

@@ -204,7 +204,8 @@ class ReadBack:
         self._expect("the token", token, possible(revoke, (), (BEFORE,)), cause)
         cart = set(self._elements("map-w1", "cart").read())
         if renew is Outcome.ACKNOWLEDGED:
-            self._expect("the book in the renewed cart", "book" in cart, [True], Cause.STALE_READ)
+            cause = Cause.UNSEEN_RENEWAL
+            self._expect("the book in the renewed cart", "book" in cart, [True], cause)
             self._expect("the pen", "pen" in cart, [True])
         self._expect("the lamp", "lamp" in cart, possible(add, True, False))
 

@@ -51,6 +51,10 @@ class Quorum(NamedTuple):
     # Whether a write goes to another node if its first node does not respond.
     moves: bool = False
     everywhere: bool = False
+    # Whether the call itself names the size, which is then not lowered in a smaller region.
+    is_own: bool = False
+    # Whether a write removes what it has read, so that one of its nodes must have the key's data.
+    removes: bool = False
 
 
 class Role(Enum):
@@ -90,6 +94,8 @@ class Cause(Enum):
     NOTHING = auto()
     UNSEEN = auto()  # A value has survived, because the write that replaces it has not seen it.
     STALE_READ = auto()  # A write has acted on a read that missed an earlier write.
+    # An addition has removed elements that had expired on its nodes, but were renewed on others.
+    UNSEEN_RENEWAL = auto()
 
 
 class Loss(NamedTuple):
@@ -171,14 +177,17 @@ class Rule:
         owners = set(partition.owners) & self._region
         size = min(quorum.size, len(owners))
         present = owners & self._reachable
-        if len(present) >= size and not quorum.writes:
-            return True
-        if quorum.sloppy:
-            present |= set(partition.fallbacks) & self._reachable
-        machines = min(size, self._machines(owners))
-        if self._machines(owners) == 2 and not quorum.writes:
-            machines = 1  # A default write needs both machines, so each has all such writes.
-        return len(present) >= size and self._machines(present) >= machines
+        fallbacks = set(partition.fallbacks) & self._reachable if quorum.sloppy else set()
+        # An owner with a new disk counts only together with all others.
+        with_data = present if present == owners else present & self._with_data
+        if quorum.writes:
+            nodes = present | fallbacks
+            has_machines = self._machines(nodes) >= min(size, self._machines(owners))
+            return len(nodes) >= size and has_machines and bool(with_data or not quorum.removes)
+        if self._machines(owners) == 2 and self._machines(owners - with_data) < 2:
+            # A default write needs both machines, so each has all such writes.
+            with_data |= fallbacks
+        return len(with_data) >= size
 
     def _machines(self, nodes: set[str]) -> int:
         return sum(not nodes.isdisjoint(machine) for machine in self._situation.shape.machines)
@@ -211,11 +220,21 @@ class Rule:
         situation, available = self._situation, self.availability(needs)
         if situation.short:
             available = Available.YES if waits else max(available, Available.MAYBE)
+        if any(
+            isinstance(one, Quorum) and one.is_own and one.size > len(self._region) for one in needs
+        ):
+            if result.outcome == "BadRequest":
+                return ""
+            if self._with_data and not situation.sudden:
+                return "is not refused, although the region has too few nodes"
+            available = Available.NO
         if result.outcome == STALE:
-            is_allowed = available and self.misses_earlier_writes
-            return "" if is_allowed else "returns a wrong result"
+            return "returns a wrong result"
         if result.outcome == WARNED and needs == (Role.METADATA,):
             return ""  # A node may list what it knows, if it says that the list can be wrong.
+        is_default_read = any(isinstance(one, Quorum) and one.size == 2 for one in needs)
+        if result.outcome == WARNED and is_default_read:
+            return "warns that its result may be wrong"
         if result.outcome in (OK, WARNED):
             return "" if available else "succeeds without the nodes that it needs"
         if result.outcome == UNKNOWN and self._waits_for_silent_node(needs):
@@ -230,7 +249,9 @@ class Rule:
         if result.outcome not in self._true_causes() and not (names_voters or is_backup):
             return "fails with an error that does not name the cause"
         blamed = " ".join(name for phrase in BLAME for name in re.findall(phrase, result.text))
-        if self._reachable.intersection(re.findall(r"\w+", blamed)):
+        # A node that is cut off only from its peers rightly names them, and the client reaches it.
+        is_from_other_side = situation.reaches_all and "; unavailable:" in result.text
+        if self._reachable.intersection(re.findall(r"\w+", blamed)) and not is_from_other_side:
             return "blames a healthy node"
         # A node that has only just become silent, or that the client alone misses, may yet respond.
         may_wait = waits or situation.sudden or not self._reachable
@@ -244,25 +265,29 @@ class Rule:
             Cause.NOTHING: False,
             Cause.UNSEEN: self.misses_earlier_writes,
             Cause.STALE_READ: self._may_read_stale,
+            Cause.UNSEEN_RENEWAL: self._may_read_stale or self._writes_with_fallbacks,
         }
         forbidden = [loss.text for loss in losses if not is_allowed[loss.cause]]
         return f"shows that {'; '.join(forbidden)}" if forbidden else ""
 
     @property
+    def _writes_with_fallbacks(self) -> bool:
+        """Whether a default write can succeed, but only with the help of fallback nodes."""
+        key = self._placement.key
+        can_write = self._has_quorum(Quorum(2, writes=True), key)
+        return can_write and not self._has_quorum(Quorum(2), key)
+
+    @property
     def _may_read_stale(self) -> bool:
         """Whether a read with the default quorum can succeed, and miss an acknowledged write.
 
-        That needs fallback nodes in the read or in the write, or two regions. A partial read is no
-        such excuse.
+        That needs fallback nodes in the write, or two regions. A partial read is no such excuse.
         """
         key, situation = self._placement.key, self._situation
         if not self._has_quorum(Quorum(2), key):
             return False
         has_fallbacks = bool(key.fallbacks) and not situation.reaches_all
-        lacks_owners = len(set(key.owners) & self._with_data) < 2
-        return lacks_owners or bool(
-            situation.cut_off and (has_fallbacks or situation.shape.secondary_region)
-        )
+        return bool(situation.cut_off and (has_fallbacks or situation.shape.secondary_region))
 
     def _waits_for_silent_node(self, needs: tuple[Need, ...]) -> bool:
         """Return whether a write that must not move went to a node that had just become silent."""

@@ -32,6 +32,9 @@ class Situation:
     frozen: str = ""
     cut_off: str = ""  # These nodes reach each other, but no others.
     reaches_all: bool = False  # Whether the client also reaches the nodes on the other side.
+    # These two nodes reach all others, but not each other. Each call is preceded by repeated
+    # requests to the same partitions, because only the later ones would wait for an election.
+    broken_link: str = ""
     # These nodes start again after the faults above, with their old disks or with empty ones.
     restarted: str = ""
     new_disk: str = ""
@@ -97,6 +100,7 @@ SITUATIONS: Final = (
         old_client=True,
         sudden=True,
     ),
+    Situation(THREE, "one link broken", "b", broken_link="ab"),
     Situation(NEW, "one never started", "a", dead="c"),
     Situation(SECURE, "one dead, one on a new disk", "b", dead="a", new_disk="b"),
     Situation(SECURE, "own node cut off, restarted", "c", cut_off="c", restarted="c"),
@@ -107,6 +111,7 @@ SITUATIONS: Final = (
     Situation(SIX, "cut off with two owners", "d", cut_off="de"),
     Situation(SIX, "cut off with an owner and a fallback", "f", cut_off="ef", old_client=True),
     Situation(SIX, "cut off with a fallback", "f", cut_off="f"),
+    Situation(SIX, "link between owners broken", "d", broken_link="cd"),
     Situation(TWO_MACHINES, "first dead", "c", dead="ab"),
     Situation(TWO_MACHINES, "second dead", "a", dead="cd", old_client=True),
     Situation(THREE_MACHINES, "one dead", "f", dead="ab"),

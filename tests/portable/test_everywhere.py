@@ -5,6 +5,7 @@ There they run with ``--noconftest``, so they use nothing from ``tests/support``
 
 import asyncio
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -64,6 +65,18 @@ def test_init_and_secure_commands_write_their_files(tmp_path):
     before = (tmp_path / "cluster.pem").read_bytes()
     assert run("secure", "rotate", "cluster.pem", cwd=tmp_path).returncode == 0
     assert (tmp_path / "cluster.pem").read_bytes() != before
+
+
+def test_new_files_are_private(tmp_path):
+    assert run("init", "topology.json", "--node", "a=127.0.0.1:7401", cwd=tmp_path).returncode == 0
+    assert run("secure", "init", "cluster.pem", cwd=tmp_path).returncode == 0
+    for file in (tmp_path / "topology.json", tmp_path / "cluster.pem"):
+        if sys.platform == "win32":
+            entries = subprocess.check_output(["icacls", file], text=True, errors="replace")
+            # The owner, the system and the administrators have full access. Nothing is inherited.
+            assert re.findall(r":(\(\S+\))", entries) == ["(F)"] * 3
+        else:
+            assert file.stat().st_mode & 0o777 == 0o600
 
 
 def test_up_command_recommends_wsl_only_on_windows():

@@ -39,8 +39,7 @@ def test_export_and_import_round_trip_in_every_format(
     header = csv_line(COLUMNS)
     for text in (
         b"".join(map(record_line, records)),
-        header + b"".join(csv_lines(exported, False) for exported in records),
-        header + b"".join(csv_lines(exported, True) for exported in records),
+        header + b"".join(map(csv_lines, records)),
     ):
         rows = read_rows(lines_of(io.BytesIO(text), ""), None, Columns(), DataWarnings())
         imported = {}

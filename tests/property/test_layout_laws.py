@@ -1,4 +1,4 @@
-"""A store equals a dict in both layouts, and at every point of a conversion between them."""
+"""A store equals a dict, although its engine holds the records under table keys."""
 
 from contextlib import closing
 from random import Random
@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS, lowered
-from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.storage import leaf_tables, table_discovery
@@ -49,9 +49,9 @@ class LayoutAgainstDict:
         self.tables = random.sample(TABLES, random.choice((1, 2, 5, len(TABLES))))
         self.positions = POSITIONS + [random.randbytes(16) for _ in range(40)]
         self.engine, self.expected = engine, {}
-        self.is_by_table, self.flush = random.random() < 0.5, None
+        self.flush = None
         self.buffer = WriteBuffer(engine)
-        self.buffer.layout.load(self.is_by_table)
+        self.buffer.layout.load()
 
     def key(self):
         choice = self.random.choice
@@ -89,12 +89,11 @@ class LayoutAgainstDict:
         self.forget(lo, hi)
 
     def drop_table(self):
-        if self.is_by_table and self.buffer.layout.is_converted(True):
-            table, (lo, hi) = self.random.choice(self.tables), self.record_bounds(2)
-            if self.random.random() < 0.3:
-                lo, hi = SPACE_RECORDS, SPACE_HINTS
-            self.buffer.drop_table_range(table, lo, hi)
-            self.forget(lo, hi, table)
+        table, (lo, hi) = self.random.choice(self.tables), self.record_bounds(2)
+        if self.random.random() < 0.3:
+            lo, hi = SPACE_RECORDS, SPACE_HINTS
+        self.buffer.drop_table_range(table, lo, hi)
+        self.forget(lo, hi, table)
 
     def forget(self, lo, hi, table=b""):
         for key in [key for key in self.expected if lo <= key < hi and table in (b"", key[17:25])]:
@@ -102,16 +101,8 @@ class LayoutAgainstDict:
 
     def commit_some(self):
         """Do what the committing thread may do next."""
-        buffer = self.buffer
-        if self.flush is not None:
-            if not self.flush.done:
-                self.flush.commit_chunk()
-        elif not buffer.has_table_drops:
-            self.is_by_table ^= self.random.random() < 0.03
-            buffer.layout.convert(self.is_by_table, self.random.choice((1, 7, 40)))
-            if self.random.random() < 0.02:  # A whole conversion can pass between two reads.
-                while not buffer.layout.is_converted(self.is_by_table):
-                    buffer.layout.convert(self.is_by_table, 100)
+        if self.flush is not None and not self.flush.done:
+            self.flush.commit_chunk()
 
     def advance_flush(self):
         if self.flush is None and self.buffer.freeze():
@@ -125,7 +116,7 @@ class LayoutAgainstDict:
     def reopen(self):
         drain(self.buffer)
         self.buffer, self.flush = WriteBuffer(self.engine), None
-        self.buffer.layout.load(self.is_by_table)
+        self.buffer.layout.load()
 
     def read(self):
         if isinstance(self.engine, BusyEngine) and self.random.random() < 0.5:
@@ -180,18 +171,15 @@ class LayoutAgainstDict:
             for action in self.random.choices(actions, (12, 4, 1, 3, 10, 1, 12, 2), k=steps):
                 action()
         self.reopen()
-        while not self.buffer.layout.is_converted(self.is_by_table):
-            self.buffer.layout.convert(self.is_by_table, self.random.choice((2, 100)))
-        source = SPACE_RECORDS if self.is_by_table else SPACE_BY_TABLE
         stored = [key for key, _ in self.engine.scan(b"", b"\xff", 10_000)]
         assert len(stored) == len(self.expected)
-        assert not any(key.startswith(source) for key in stored)
+        assert not any(key.startswith(SPACE_RECORDS) for key in stored)
 
 
 @pytest.mark.parametrize(
     "batch", [0, *(pytest.param(batch, marks=pytest.mark.long) for batch in range(1, 6))]
 )
-def test_store_equals_a_dict_while_it_is_converted_back_and_forth(batch):
+def test_store_equals_a_dict_while_it_is_flushed(batch):
     for seed in range(6):
         LayoutAgainstDict(f"{first_seed()}/{batch}/{seed}", BusyEngine()).run(150)
 
@@ -214,7 +202,7 @@ def test_store_equals_a_dict_while_small_tables_become_large(module, limit, valu
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["lmdb", "rocksdb", "sqlite"])
-def test_real_engine_equals_a_dict_while_it_is_converted(name, tmp_path):
+def test_real_engine_equals_a_dict(name, tmp_path):
     for seed in range(3):
         with closing(open_engine(name, str(tmp_path / str(seed)), "")) as engine:
             LayoutAgainstDict(f"{first_seed()}/{seed}", engine).run(80)

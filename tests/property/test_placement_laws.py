@@ -13,7 +13,7 @@ from kvorum.model.cluster.topology import (
     founding_view,
     make_topology,
 )
-from kvorum.model.placement.legacy_fallbacks import walk_fallbacks
+from kvorum.model.placement.derived_fallbacks import walk_fallbacks
 from kvorum.model.placement.rebalance import first_placement
 from kvorum.model.placement.report import evaluate_placement
 from tests.support.members import ENTROPY, some_topology

@@ -1,7 +1,7 @@
 """The put coordinator's quorum counting, compared with a simple model under random failures.
 
 A put must count each node once, count fallback nodes only in a sloppy quorum, and respond neither
-too early nor too late.
+too early nor too late. Fallback nodes complete a quorum only once no further owner is expected.
 """
 
 import pytest
@@ -36,6 +36,8 @@ class Put:
         self.w = w
         self.acked = {1}
         self.on_disk: set[int] = set()
+        # The owners that have been asked, and have neither responded nor failed.
+        self.expected = set(self.owners) & set(self.members)
         self.outcome: object = None
 
     def collect_outcome(self) -> None:
@@ -45,6 +47,8 @@ class Put:
 
     @property
     def has_quorum(self) -> bool:
+        if self.expected and len(self.acked & set(self.owners)) < self.w:
+            return False
         return len(self.acked) >= self.w and len(self.acked & self.on_disk) >= self.needed
 
     def step(self, choice: int, action: str) -> None:
@@ -58,6 +62,7 @@ class Put:
         if not pending:
             return
         member = pending[choice % len(pending)]
+        self.expected.discard(member)
         if action.startswith("ok"):
             harness.accepts(member)
             self.acked.add(member)
@@ -102,6 +107,7 @@ def test_put_responds_exactly_when_the_write_quorum_is_reached(
                 assert sloppy or not entries, "a strict put contacted a fallback node"
                 assert all(entry.op == OP_HINT for entry in entries)
         if isinstance(put.outcome, Stored):
+            assert put.has_quorum, "the put has not waited for an owner"
             members = [ack.member for ack in put.outcome.acks]
             assert len(set(members)) == len(members) >= w
             assert set(members) <= put.acked

@@ -14,6 +14,7 @@ from kvorum.storage.engine import Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import open_store
+from kvorum.storage.stored_keys import table_key
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.summaries import assert_summary_matches_records
 from tests.support.records import dot, value
@@ -154,7 +155,7 @@ def test_start_reads_only_the_records_written_after_the_last_amendment(
     read, get = set(), DurableMemoryEngine.get
     monkeypatch.setattr(DurableMemoryEngine, "get", lambda self, k: read.add(k) or get(self, k))
     harness.start()
-    assert read & set(keys) == set(keys[-5:])
+    assert read & set(map(table_key, keys)) == set(map(table_key, keys[-5:]))
     assert assert_summary_matches_records(harness.store) == count
 
 

@@ -23,6 +23,10 @@ HISTORIES = 150
 STARTS = 10
 
 
+def record_key(number: int) -> bytes:
+    return b"\1%032d" % number
+
+
 class Crash(BaseException):
     """The process ends before an operation on the disk."""
 
@@ -57,11 +61,11 @@ class History:
         random = self.random
         store = store_on(self.disk, self.engine, random.randbytes)
         for position in range(1, self.durable + 1):
-            assert store.get(b"\1%d" % position) == b"value", "a durable write is lost"
+            assert store.get(record_key(position)) == b"value", "a durable write is lost"
         assert not any(store.has_lost(*mark) for mark in self.marks)
         self._observe(store)
         for _ in range(random.randrange(5)):
-            store.put(b"\1%d" % (store.position + 1), b"value")
+            store.put(record_key(store.position + 1), b"value")
             store.end_turn()
             self.disk.fail_sync = random.random() < 0.2
             random.choice((sync_now, sync_now, drain, lambda buffer: buffer.freeze()))(store.buffer)

@@ -22,6 +22,7 @@ Entry = tuple[int, bytes, bytes]
 entries = st.tuples(
     st.sampled_from([PUT, PUT, PUT, DELETE, DROP]), st.binary(max_size=8), st.binary(max_size=30)
 )
+RECORD_KEY = b"\x01" + bytes(32)  # A sort key follows.
 frame_lists = st.lists(st.lists(entries, min_size=1, max_size=4), min_size=1, max_size=5)
 
 
@@ -175,7 +176,7 @@ class StoreAgainstDict:
     def assert_gets_match_model(self) -> None:
         content = self.current_content
         for number in range(12):
-            key = b"\x01%d" % number
+            key = RECORD_KEY + b"%d" % number
             assert self.store.get(key) == content.get(key)
 
     def scan(self, lo: bytes, hi: bytes, limit: int) -> None:
@@ -294,7 +295,7 @@ def run_random_operations(seed: int, steps: int) -> None:
     random = Random(seed)
 
     def key() -> bytes:
-        return b"\x01%d" % random.randrange(12)
+        return RECORD_KEY + b"%d" % random.randrange(12)
 
     run = StoreAgainstDict(seed)
     operations = [
@@ -338,7 +339,7 @@ def test_store_opens_without_losing_data_if_the_engine_is_full(seed: int) -> Non
     engine = DurableMemoryEngine()
     store = store_on(files, engine, random.randbytes)
     for number in range(random.randrange(1, 20)):
-        store.put(b"\x01%d" % number, random.randbytes(10))
+        store.put(RECORD_KEY + b"%d" % number, random.randbytes(10))
     store.end_turn()
     content = store.scan(b"\x01", b"\x02", 100)
     full = _NoSpace()

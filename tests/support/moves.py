@@ -51,7 +51,6 @@ class MovingCluster:
             n=3,
             partitions=partitions,
             tables=(TablePlan("default", 2, 2, Durability.ONE),),
-            table_layout=True,
             delay=100,
             jitter=200,
             disk_delay=1_000,

@@ -34,6 +34,7 @@ EVENTSOURCE = f"{NODE_MODULES}/eventsource"
 NODE_SUITE_MODULES = (
     os.environ.get("KVORUM_TEST_NODE_SUITES", "/opt/kvorum-node-suites") + "/node_modules"
 )
+NODE_HTTP_MODULES = NODE_SUITE_MODULES.removesuffix("node_modules") + "http/node_modules"
 LAMBDA_FOLDER = os.environ.get("KVORUM_TEST_LAMBDA", "/opt/kvorum-lambda")
 LAMBDA_EMULATOR = LAMBDA_FOLDER + "/aws-lambda-rie"
 LAMBDA_RUNTIME = LAMBDA_FOLDER + "/node_modules/aws-lambda-ric/bin/index.mjs"
@@ -150,11 +151,13 @@ CHECKS: dict[str, Check] = {
     "bash": _runs("/bin/bash --version"),
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
-    "aws-cli": _runs("aws --version"),
     "node": _runs("node --version"),
     "eventsource": lambda: _try("node", "-e", "require(process.argv[1])", EVENTSOURCE),
     "event-source-replacements": _runs(f"test -d {NODE_MODULES}/event-source-polyfill"),
     "node-suites": lambda: _try(f"{NODE_SUITE_MODULES}/.bin/mocha", "--version"),
+    "node-http-libraries": lambda: _try(
+        "node", "-e", "require(process.argv[1])", f"{NODE_HTTP_MODULES}/undici"
+    ),
     # The emulator cannot be tried, because it starts its server even with --help.
     "lambda-emulator": lambda: (
         _try("node", "--check", LAMBDA_RUNTIME)

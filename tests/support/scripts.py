@@ -6,6 +6,7 @@ ms, so the traces are the same on every machine. The commands are:
 
     cluster a b c  n=3 r=2 w=2 durability=one   Create the cluster. This must come first.
                    [hints=200]         Limit each node's hints to this many bytes.
+                   [reads=sloppy]      Let fallback nodes count for gets.
                    [forget=20]         Replace dead nodes after 2 s, and forget them after 20 s.
                    [disks=9000000]     Give each disk this many bytes.
                    [sync=500]          Let a sync take this many microseconds.
@@ -78,7 +79,7 @@ from msgspec import structs
 
 from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND, CONSTANTS, lowered
-from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.control_requests import ControlRequest, make_set_table
 from kvorum.client.ops.requests import Put
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy
@@ -276,7 +277,6 @@ class Stage:
             volatile=(),
             tables=tables,
             config=config,
-            table_layout=True,
             freeze_bytes=1 << 20,
             limit_bytes=4 << 20,
             delay=MILLISECOND,
@@ -304,6 +304,10 @@ class Stage:
         self.client.name = "client"
         self._pass(CONNECT_US)
         self._apply_anti_entropy_option()
+        if options.get("reads") == "sloppy":
+            change = make_set_table("default", {"sloppy_reads": True})
+            assert self.run.ask(self.client, change)
+            self._pass(CONNECT_US)
         if plan.dynamodb:
             self.dynamodb = SimulatedTable(self.world, self.client, options["dynamodb"])
         self.world.formatter = TraceFormatter(self.world, self._add_line)

@@ -35,8 +35,8 @@ RELEASE_NAMES = (
     "0.7.0",
     "0.8.0",
 )
-# The releases whose nodes can run in one cluster with current nodes.
-SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.6.0") :]
+# The releases whose nodes and clients work with current nodes.
+SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.8.0") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (
@@ -46,13 +46,6 @@ DETERMINISTIC = (
     "src/kvorum/storage/",
     "src/kvorum/simulator/",
     "src/kvorum/client/core/session.py",
-)
-# Former paths of public modules. Only users' programs and pickles import them.
-ALIASES = (
-    "kvorum.client.details",
-    "kvorum.client.store",
-    "kvorum.model.record",
-    "kvorum.model.topology",
 )
 # Tests that use virtual time or no time at all, and so must not sleep.
 WITHOUT_SLEEP = ("tests/unit/", "tests/property/", "tests/scripts/", "tests/simulation/")
@@ -69,6 +62,13 @@ SHARED_FOLDER = re.compile(r"\.\./" + "shared")
 REGISTRY = re.compile(
     r"\b(py" + r"pi\.org|python" + r"hosted\.org|crates" + r"\.io|npm" + r"js\.org|npm" + r"js\.com"
     r"|proxy\.golang" + r"\.org|repo1?\.maven|deb\.debian" + r"\.org)|(extra-)?index-" + r"url"
+)
+# Phrases for the peers and programs of unsupported releases. They may span the lines of a comment.
+UNSUPPORTED_PEERS = re.compile(
+    r"\b(older (node|client|program|importer|command|peer)s?|earlier (client|importer)s?"
+    r"|(node|client|program|command|process|standby)e?s? (of|from) (kvorum |release )?"
+    r"(0\.[1-7]\.\d|(an? |the )?(older|earlier) release))".replace(" ", r"[\s#]+"),
+    re.IGNORECASE,
 )
 
 
@@ -212,16 +212,28 @@ def _sentence_assertions(path: str, text: str, tree: ast.Module) -> Iterator[tup
 def _compatibility_markers(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
     if not path.startswith("src/"):
         return
-    lasting = [f"{kind} of {name}" for kind in ("data", "clients") for name in RELEASE_NAMES]
-    valid = tuple(f"# Compatibility with {subject}: " for subject in (*SUPPORTED_NAMES, *lasting))
+    subjects = [f"{kind}{name}" for kind in ("", "clients of ") for name in SUPPORTED_NAMES]
+    subjects += [f"data of {name}" for name in RELEASE_NAMES]
+    valid = tuple(f"# Compatibility with {subject}: " for subject in subjects)
     for marker in re.finditer(r"# *compatibility with\b.*", text, re.IGNORECASE):
         if not marker[0].startswith(valid):
             yield (
                 text.count("\n", 0, marker.start()) + 1,
-                "a marker must name a release: write `# Compatibility with VERSION: reason` for "
-                f"the nodes of {' or '.join(SUPPORTED_NAMES)}. Older nodes are unsupported, so "
-                "code for earlier releases must serve `data of VERSION` or `clients of VERSION`",
+                "a marker must name a release: write `# Compatibility with VERSION: reason` or "
+                f"`with clients of VERSION` for {' or '.join(SUPPORTED_NAMES)}. Older nodes and "
+                "clients are unsupported, so other code must serve `data of VERSION`",
             )
+
+
+def _unsupported_peers(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
+    if not path.startswith("src/"):
+        return
+    for phrase in UNSUPPORTED_PEERS.finditer(text):
+        yield (
+            text.count("\n", 0, phrase.start()) + 1,
+            f"`{phrase[0]}`: delete what is kept for them, or name the supported release that "
+            f"needs it ({' or '.join(SUPPORTED_NAMES)})",
+        )
 
 
 def _constant_comments(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
@@ -257,13 +269,14 @@ RULES: tuple[Rule, ...] = (
     _skipping,
     _sentence_assertions,
     _compatibility_markers,
+    _unsupported_peers,
     _constant_comments,
 )
 
 
 def unused_modules(sources: dict[str, ast.Module]) -> list[str]:
     """Return the names of kvorum modules that are neither imported nor entry points."""
-    imported = {"kvorum", "kvorum.cli.main", *ALIASES}
+    imported = {"kvorum", "kvorum.cli.main"}
     imported |= {name for name in sources if name.endswith(".__main__")}
     for name, tree in sources.items():
         imported |= {target for target in _imports(tree) if target != name}

@@ -20,6 +20,9 @@ def of_tables(client: kvorum.Client) -> None:
     assert_type(notes.set("alice", "book", ttl_seconds=timedelta(days=1)).value, str | None)
     assert_type(notes.update("alice", lambda values: values[0] + "s"), kvorum.Stored[str])
     assert_type(client.table("prefs", values=kvorum.JSON)["alice"], Any)
+    notes.update("alice", lambda values: values[0] if values else kvorum.DELETE)
+    notes.update("alice", print)  # type: ignore[arg-type]
+    notes.touch("alice", kvorum.FOREVER)
     notes.put("alice", b"book")  # type: ignore[arg-type]
     notes.put("alice", "book", ttl=5)  # type: ignore[arg-type]
     notes.get("alice", "none")  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""The aged-store drill excuses only a fallback node's response, and then checks the owner."""
+"""The aged-store drill excuses no wrong result, and repeats only a refused get."""
 
 from types import SimpleNamespace
 from unittest.mock import Mock, call
@@ -14,10 +14,8 @@ TABLE = CONTENTS.small_tables[0]
 OLD, NEW = TABLE.value(0, 0), TABLE.value(0, 1)
 
 
-def found(*values, fallback_read=False):
-    return SimpleNamespace(
-        values=values, fallback_read=fallback_read, replicas=(1,), may_miss_acknowledged=False
-    )
+def found(*values):
+    return SimpleNamespace(values=values, replicas=(1,), may_miss_acknowledged=False)
 
 
 def requests_with(*gets, hints=(0,)):
@@ -41,14 +39,14 @@ def test_wrong_result_from_the_owner_fails_without_a_second_get(values):
         requests.get(TABLE, 0)
 
 
-def test_fallback_read_is_repeated_strictly_until_the_owner_responds():
-    requests, cluster = requests_with(found(fallback_read=True), QuorumNotMet("slow"), found(OLD))
+def test_refused_get_is_repeated_until_the_owner_responds():
+    requests, cluster = requests_with(QuorumNotMet("slow"), found(OLD))
     requests.get(TABLE, 0)
-    assert cluster.get.mock_calls == [call("0"), call("0", sloppy=False), call("0", sloppy=False)]
+    assert cluster.get.mock_calls == [call("0"), call("0")]
 
 
-def test_wrong_result_from_the_owner_fails_after_a_fallback_read():
-    requests, _ = requests_with(found(OLD, fallback_read=True), found(), found(OLD))
+def test_wrong_result_from_the_owner_fails_after_a_refusal():
+    requests, _ = requests_with(QuorumNotMet("slow"), found(), found(OLD))
     with pytest.raises(AssertionError, match="wrong result"):
         requests.get(TABLE, 0)
 
@@ -56,7 +54,7 @@ def test_wrong_result_from_the_owner_fails_after_a_fallback_read():
 def test_hinted_write_is_checked_on_the_owner_after_its_delivery():
     requests, cluster = requests_with(found(NEW), hints=(1, 0))
     requests.write(TABLE, 0, 1)
-    assert cluster.mock_calls[1:] == [*[call.count_hints()] * 2, call.get("0", sloppy=False)]
+    assert cluster.mock_calls[1:] == [*[call.count_hints()] * 2, call.get("0")]
 
 
 @pytest.mark.parametrize("version", [1, None], ids=["set", "delete"])

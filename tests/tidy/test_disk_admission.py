@@ -31,20 +31,22 @@ WRITES = {
 ADMISSIONS = r"(space\.admit|self\._(admit|can_store|check_space)|\.create_hinted_version)\("
 EXEMPT = {
     "The state of the node and the cluster is small, and every remedy for a full disk needs it.": (
-        "DiskMarks._save", "DropCleanup._end", "Handshakes.on_control", "NodeFences._store",
+        "DiskMarks._save", "DropCleanup._end", "Handshakes.on_control", "NodeFences.store",
         "Partitions.record_drop", "RaftLeader._become_leader", "RaftLog.save",
         "ReapRounds._reserve", "Tables.adopt", "Tables.learn",
     ),
     "The write replaces or removes data of at least its own size.": (
         "AtomicRequests._delete_expired", "EntryRepair._on_response", "Handoff._reassign",
         "Hints._set_owners", "ReapRounds._apply", "Retention._discard_or_spare",
-        "StaleCopies.set_aside", "StateMachine.repair", "_mask_unreadable_hints", "_salvage",
+        "StaleCopies.set_aside", "StateMachine.repair", "_mask_unreadable_hints", "_replace_rows",
+        "LostLeaves.on_removed",
     ),
     "The write belongs to a record or a Raft entry that has been admitted.": (
-        "DueIndex.add", "RaftLog.append_entries", "StateMachine._write", "StateMachine.apply",
+        "DueIndex.add", "RaftLog.append_entries", "SavedPutIds._write_row", "StateMachine._write",
+        "StateMachine.apply",
     ),
     "The refusal of a repeated put is logged, because a duplicate could otherwise succeed.": (
-        "AtomicRequests._serve",
+        "AtomicRequests._cancel", "AtomicRequests._serve",
     ),
 }  # fmt: skip
 

@@ -26,6 +26,7 @@ REASONS = {
         "protocol/replicas/partition_state.py": 1,
         "features/rebalancing/paxos.py": 1,
         "server/http_drain.py": 1,
+        "api/dynamodb/runtime.py": 1,
         "api/dynamodb/vectors/requirements.py": 1,
     },
     "scales work or a timeout with the cluster": {
@@ -34,6 +35,9 @@ REASONS = {
         "protocol/members/gossip.py": 1,
         "protocol/peers/broadcast_queue.py": 1,
         "server/process.py": 1,
+    },
+    "compares them with a call's own w, which counts nodes on a single machine too": {
+        "protocol/requests/put.py": 1,
     },
     "asks whether a set of nodes is complete": {
         "features/listing/gathered_pages.py": 1,

@@ -152,6 +152,11 @@ def test_systemd_restarts_a_node_unless_its_settings_are_invalid() -> None:
     assert re.findall(r"^RestartPreventExitStatus=(.*)$", UNIT.read_text(), re.M) == ["2"]
 
 
+def test_systemd_does_not_wait_for_a_node_that_may_be_converting_its_store() -> None:
+    """With this type, the start timeout ends as soon as the program has been executed."""
+    assert re.findall(r"^Type=(.*)$", UNIT.read_text(), re.M) == ["exec"]
+
+
 def test_systemd_unit_accepts_extra_options_from_an_environment_file() -> None:
     unit = UNIT.read_text()
     assert re.search(r"^ExecStart=.* \$KVORUM_OPTIONS$", unit, re.MULTILINE)
@@ -221,42 +226,22 @@ def test_one_compose_service_builds_the_image_for_all_services() -> None:
     assert all("found" in service["depends_on"] for service in others)
 
 
-def test_compose_tls_file_covers_every_node() -> None:
-    base, tls = (
+def test_compose_nodes_are_secure_unless_the_insecure_file_is_added() -> None:
+    base, overlay = (
         yaml.safe_load((DEPLOY / "compose" / name).read_text())["services"]
-        for name in ("compose.yaml", "tls.yaml")
+        for name in ("compose.yaml", "insecure.yaml")
     )
     for name in base.keys() - {"found"}:
-        insecure, secure = set(base[name]["command"]), set(tls[name]["command"])
+        secure, insecure = set(base[name]["command"]), set(overlay[name]["command"])
         assert insecure - secure == {"--allow-insecure-network"}
         assert secure - insecure == {"--secure=/founding/cluster.pem"}
 
 
-def test_kubernetes_client_service_routes_only_to_ready_pods() -> None:
-    manifests = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "kvorum.yaml").read_text()))
-    [for_nodes, for_clients] = [entry["spec"] for entry in manifests if entry["kind"] == "Service"]
-    assert for_nodes["publishNotReadyAddresses"]
-    assert "publishNotReadyAddresses" not in for_clients
-    assert for_clients["selector"] == for_nodes["selector"]
-    assert "http" in {port["name"] for port in for_clients["ports"]}
-
-
-def test_compose_and_kubernetes_use_valid_serve_options() -> None:
+def test_compose_uses_valid_serve_options() -> None:
     services = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text())["services"]
-    manifests = yaml.safe_load_all((DEPLOY / "kubernetes" / "kvorum.yaml").read_text())
-    [stateful] = [entry for entry in manifests if entry["kind"] == "StatefulSet"]
-    pods = stateful["spec"]["template"]["spec"]
-    for name, service in services.items():
-        if name == "found":
-            continue
-        words = " ".join([*service["entrypoint"], *service["command"]]).split()
+    for name in services.keys() - {"found"}:
+        words = " ".join([*services[name]["entrypoint"], *services[name]["command"]]).split()
         _check_command(words[words.index("serve") :])
-    [node] = pods["containers"]
-    _check_command(["serve", *node["command"]])
-    for probe in ("startupProbe", "livenessProbe"):
-        assert node[probe]["terminationGracePeriodSeconds"] <= 60, "a hung node stays"
-    known = {entry["name"] for entry in node["env"]}
-    assert set(re.findall(r"\$\((\w+)\)", " ".join(node["command"]))) <= known
 
 
 def test_hadolint_accepts_the_containerfile() -> None:
@@ -267,17 +252,12 @@ def test_hadolint_accepts_the_containerfile() -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_backup_unit_and_manifest_use_the_expected_backup_command() -> None:
+def test_backup_unit_uses_the_expected_backup_command() -> None:
     unit = UNIT.with_name("kvorum-backup.service").read_text()
     (typed,) = re.findall(r"^ExecStart=\S+ (.*)$", unit, re.MULTILINE)
-    manifests = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text()))
-    [container] = manifests[1]["spec"]["template"]["spec"]["containers"]
-    for words in (typed.split(), container["command"][1:]):
-        assert parse(backup, words[1:]) == parse(
-            backup, ["/backup", "--continuous", "--keep", "35d"]
-        )
-        assert words[0] == "backup"
-    assert [volume["mountPath"] for volume in container["volumeMounts"]] == ["/backup"]
+    command, *words = typed.split()
+    assert command == "backup"
+    assert parse(backup, words) == parse(backup, ["/backup", "--continuous", "--keep", "35d"])
 
 
 def _check_command(words: list[str]) -> None:

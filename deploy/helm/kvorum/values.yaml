@@ -11,8 +11,9 @@ image:
 replicas: 3
 # A power of two, which applies only to a new cluster. Allow ten partitions for each future node.
 partitions: 1024
-# lmdb, rocksdb or sqlite. It cannot be changed by an upgrade.
-engine: lmdb
+# Empty, rocksdb, lmdb or sqlite. If it is empty, new volumes use RocksDB, and LMDB volumes from
+# chart 0.8.0 are converted if they have room. An upgrade cannot name another engine than theirs.
+engine: ""
 
 storage: # The volume of each node.
   size: 20Gi
@@ -29,7 +30,7 @@ tls:
   # required, optional (plaintext is accepted too) or disabled. Unless TLS is required, anybody who
   # can reach the pods can read and change all data.
   mode: required
-  extraHosts: [] # Further names for the certificates, such as that of a load balancer.
+  extraHosts: [] # Further names under which clients reach the nodes, such as that of a load balancer.
 
 # Each user's credentials are in the Secret NAME-user-USER. The rights are read, write and admin,
 # each with a list of tables, and `monitor: true`.

@@ -1,12 +1,18 @@
 """Saves and restores users, with their rights, limits and revoked keys.
 
 A backup stores the nodes' replicated user records (``model/users.py``), including those of removed
-users. It contains no keys: a key is derived from the secret in ``cluster.pem`` and a serial number,
-and the records only say which serial numbers are valid. A restore merges the records into the
-cluster. The merge is idempotent, and never revalidates a key that either side has revoked.
+users. It contains no keys: a key is derived from the secret in ``cluster.pem``, a serial number and
+a salt, and the records only say which of those are valid.
+
+A backup cannot know which keys were revoked after it was made, so a restore gives each user a new
+key. If the operator chooses to keep the keys, the records are merged into the cluster as they are.
+That merge never revalidates a key that either side has revoked.
 """
 
+import os
 from collections.abc import Sequence
+from contextlib import suppress
+from enum import Enum, auto
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -19,21 +25,40 @@ from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
-from kvorum.errors import TRANSIENT_ERRORS, KvorumError
+from kvorum.client.users import UserChanged
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError, OutcomeUnknown
 from kvorum.model.rate_limits import LIMITS, table_of
-from kvorum.model.users import AccessLevel, AclRegister, UserRegistry, removal_of
+from kvorum.model.users import (
+    NO_SALT,
+    SALT_BYTES,
+    AccessLevel,
+    AclRegister,
+    UserRegistry,
+    removal_of,
+    salt_from,
+    with_new_key,
+)
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
 RESPONSE_TIMEOUT_US: Final = 3_000_000
 REGISTERS_PER_REQUEST: Final = 1_000
-ROTATE: Final = "kvorum secure rotate cluster.pem --keys"
+NEW_KEY: Final = "`kvorum user key NAME --new`"
+
+
+class Keys(Enum):
+    """The access keys that restored users get."""
+
+    NEW = auto()
+    UNDISCLOSED = auto()  # New keys, which the restore does not return.
+    SAVED = auto()  # The keys that were valid in the backup.
 
 
 class RestoredUsers(NamedTuple):
-    """The names of the restored users, and warnings for the operator."""
+    """The names of the restored users, warnings for the operator, and the new access keys."""
 
     names: list[str]
     warnings: list[str]
+    issued: Sequence[UserChanged] = ()
 
 
 def read_users(client: Client, members: Sequence[int]) -> SavedUsers:
@@ -69,22 +94,24 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers:
     )
 
 
-def restore_users(client: Client, backup: BackupState) -> RestoredUsers:
-    """Merge the users of a backup into the cluster."""
+def restore_users(client: Client, backup: BackupState, keys: Keys = Keys.NEW) -> RestoredUsers:
+    """Merge the users of a backup into the cluster. Its own users keep their access keys."""
     history = _saved_since(backup)
     source, saved = history[0] if history else (backup.path, None)
     registry = _with_later_revocations([users for _, users in history])
     reduced = _withdraw_rights(registry, [users for _, users in history])
-    registers = registry.all()
     current = client.runtime.run(ControlRequest(UserList(0, everything=True), UserAnswer))
+    plan = _Plan(registry, current, keys is Keys.SAVED)
     unreached: tuple[int, ...] = ()
-    remaining = iter(registers)
+    remaining = iter(plan.registers)
     while batch := list(islice(remaining, REGISTERS_PER_REQUEST)):
         response = client.runtime.run(
             ControlRequest(UserChange(0, "", "restore", registers=batch), UserAnswer)
         )
         unreached += tuple(response.unreached)
-    warnings = _warnings(saved, registry.users(), current.secret_id)
+    discloses = bool(current.secret_id) and keys is Keys.NEW
+    issued = [_replace_key(client, user) for user in plan.renewed] if discloses else []
+    warnings = _warnings(saved, plan, current.secret_id, keys)
     if reduced:
         warnings.append(
             "rights that were withdrawn after this backup have not been restored for these "
@@ -102,7 +129,77 @@ def restore_users(client: Client, backup: BackupState) -> RestoredUsers:
         warnings.append(
             f"{', '.join(unreached_names)} will receive the restored users when reachable again"
         )
-    return RestoredUsers(registry.users(), warnings)
+    return RestoredUsers(plan.names, warnings, issued)
+
+
+class _Plan:
+    """The records that restore the ``saved`` users into a cluster with the ``current`` ones."""
+
+    def __init__(self, saved: UserRegistry, current: UserAnswer, keeps_keys: bool) -> None:
+        self._supports_salts = current.supports_salts
+        self._keeps_keys = keeps_keys
+        self._cluster = UserRegistry()
+        for register in current.users:
+            self._cluster.merge(register)
+        self.renewed: list[AclRegister] = []  # The users that get a new key.
+        self.kept: list[str] = []  # The users that get their saved keys.
+        self.existing: list[str] = []  # The users that keep only their keys in the cluster.
+        self.registers: list[AclRegister] = []
+        bases: dict[str, tuple[int, int]] = {}  # The saved and the new ``base`` of each user.
+        for register in saved.all():  # A user's own register comes before its rights and limits.
+            if register.tables:
+                old, new = bases.get(register.user, (0, 0))
+                # A right of an earlier user with this name is left out. Its ``base`` can equal that
+                # of the user in this cluster, who would then get the right.
+                if register.base == old:
+                    self.registers.append(replace(register, base=new))
+            elif saved.user(register.user) is None:
+                self.registers.append(register)
+            elif (user := self._restored(register)) is not None:
+                bases[user.user] = register.base, user.base
+                self.registers.append(user)
+        self.names = list(bases)
+
+    def _restored(self, saved: AclRegister) -> AclRegister | None:
+        """Return a user's new register, or None if the cluster has removed the user."""
+        known, present = self._cluster.known(saved.user), self._cluster.user(saved.user)
+        is_superseded = known is not None and known.base > saved.base
+        if is_superseded and present is None:
+            return None
+        # Compatibility with 0.8.0: its nodes would refuse a key that has a salt.
+        if self._keeps_keys and not is_superseded and (self._supports_salts or not saved.salts):
+            self.kept.append(saved.user)
+            return saved if present is None else _with_keys_of(saved, present)
+        if present is not None:
+            self.existing.append(saved.user)
+            return present
+        user, salt = removal_of(saved), salt_from(os.urandom(SALT_BYTES))
+        if not self._supports_salts:
+            # Compatibility with 0.8.0: without a salt, only a random serial number makes a key new.
+            user, salt = removal_of(replace(saved, last=saved.last + salt)), NO_SALT
+        self.renewed.append(with_new_key(user, salt))
+        return self.renewed[-1]
+
+
+def _with_keys_of(saved: AclRegister, present: AclRegister) -> AclRegister:
+    """Return a register whose merge with ``present`` does not displace a key without a salt."""
+    if saved.base != present.base or not (saved.salts or present.salts):
+        return saved
+    salts = {
+        (serial, salt)
+        for serial in range(saved.first, saved.last + 1)
+        for salt in saved.salts_of(serial) + present.salts_of(serial)
+    }
+    return replace(saved, salts=tuple(sorted(salts)))
+
+
+def _replace_key(client: Client, user: AclRegister) -> UserChanged:
+    """Have a node issue a key in place of the user's first one, which only nodes can derive."""
+    issued = client.change_user(user.user, "key")
+    # Nobody has seen the first key, so it does no harm if a failover brings that key back.
+    with suppress(OutcomeUnknown):
+        client.change_user(user.user, "end", serial=user.last)
+    return issued
 
 
 def _saved_since(backup: BackupState) -> list[tuple[BackupPath, SavedUsers]]:
@@ -132,8 +229,7 @@ def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
 
     ``history`` has the users of the restored backup, followed by those of all later backups. If a
     user's key was rotated after the backup, the user gets the newer key. A user who was removed or
-    first added after the backup is restored as a removed user. Adding that name again then issues a
-    new key, rather than one that was used before.
+    first added after the backup is restored as a removed user.
     """
     registry = UserRegistry()
     for register in history[0].registers if history else ():
@@ -189,35 +285,45 @@ def _levels(registry: UserRegistry, name: str) -> dict[str, AccessLevel]:
     return {right.tables: right.level for right in rights if right.tables not in LIMITS}
 
 
-def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> list[str]:
+def _warnings(saved: SavedUsers | None, plan: _Plan, secret_id: str, keys: Keys) -> list[str]:
     """Return warnings about the restored users. ``secret_id`` is empty in a cluster without TLS."""
     if saved is None:
         return [
             "this backup contains no users, because an earlier release made it. If the old "
-            "cluster had users, add them again. Adding a user again with the old cluster.pem "
-            "makes that user's first access key valid, even if it was revoked, because access "
-            f"keys are derived from that file. To prevent that, run this first: {ROTATE}"
+            "cluster had users, add them again"
         ]
     warnings = []
-    if names and not secret_id:
+    if plan.names and not secret_id:
+        advice = f". Then issue their access keys with {NEW_KEY}" if plan.renewed else ""
         warnings.append(
             "this cluster runs without TLS, so everybody can read and write everything. The "
-            "restored users and rights take effect when the nodes are started with --secure"
+            "restored users and rights take effect when the nodes are started with "
+            f"--secure{advice}"
         )
-    elif names and saved.secret_id not in ("", secret_id):
+    elif plan.kept and saved.secret_id not in ("", secret_id):
         warnings.append(
             "this cluster has a different cluster.pem, so the users' old access keys do not "
-            "work. Issue new ones with `kvorum user key NAME --new`"
+            f"work. Issue new ones with {NEW_KEY}"
         )
-    elif names:
+    elif plan.kept:
         warnings.append(
             "if you revoked a user's access key or right after the newest backup in this folder "
             "was made, revoke it again. `kvorum user list` shows the valid keys and rights"
         )
-    if not saved.has_removed:
+    if plan.renewed and keys is Keys.SAVED:
         warnings.append(
-            "this backup does not list removed users, because the nodes ran an earlier release. "
-            "If you add a removed user again with the same cluster.pem, that user's old access "
-            f"key can become valid again. To prevent that, first run: {ROTATE}"
+            "the access keys of these users cannot be kept, because not all nodes are upgraded: "
+            f"{', '.join(user.user for user in plan.renewed)}. Issue new ones with {NEW_KEY}"
+        )
+    if plan.renewed and secret_id and keys is Keys.UNDISCLOSED:
+        warnings.append(
+            "the users have new access keys, which are not shown, because a pod's output is "
+            "logged. The Helm chart puts those of its users into their Secrets. For any other "
+            f"user, run {NEW_KEY}"
+        )
+    if plan.existing:
+        warnings.append(
+            "these users already existed, and keep the access keys that they have in this "
+            f"cluster: {', '.join(plan.existing)}. To get a connection URL, run {NEW_KEY}"
         )
     return warnings

@@ -96,11 +96,18 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     # The storage engine.
     engine: str = ""
     engine_url: str = ""
+    disk_encryption: str = ""
 
     # The origin of web pages that may call the DynamoDB API from a browser.
     dynamodb_cors_origin: str = ""
     # The origins of web pages that may call the HTTP API, separated by commas.
     http_cors_origins: str = ""
+    # Further names that the Host header of a request may have, separated by commas.
+    http_hosts: str = ""
+
+    @property
+    def http_host_names(self) -> list[str]:
+        return self.http_hosts.lower().replace(",", " ").split()
 
     @property
     def http_origins(self) -> list[str]:
@@ -151,8 +158,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "forget_after_s": (
             "Time after which an unreachable node is removed from the cluster, provided that its "
-            "data is fully replicated again. Writes that were only on its disk are lost. If 0, "
-            "this never happens automatically. Set it on every node."
+            "data is fully replicated again, and that no crash, lost disk or table with w=1 may "
+            "have left a write only on that node. If 0, this never happens automatically. Set it "
+            "on every node."
         ),
     },
     "Requests": {
@@ -200,6 +208,11 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Time limit for receiving an HTTP request. Large bodies get additional time."
         ),
         "http_idle_timeout_ms": "Time after which an idle HTTP connection is closed.",
+        "http_hosts": (
+            "Further host names under which clients reach the HTTP, DynamoDB and admin ports, such "
+            "as that of a load balancer, separated by commas, or * for any name. The admin port, "
+            "and any port on loopback or without authentication, refuses unknown names."
+        ),
         "http_cors_origins": (
             "Origins of the web pages that may call the HTTP API (CORS), separated by commas, such "
             "as http://localhost:3000, or * for any origin."
@@ -207,6 +220,11 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "vector_cache_bytes_max": (
             "Maximum memory for the vectors of DynamoDB vector indexes. Each search reads the "
             "vectors that do not fit from the store, which is much slower."
+        ),
+        "disk_encryption": (
+            "kvorum does not encrypt its files. Set this to external, on all nodes, to declare "
+            "that all their disks are encrypted. Only then does the DynamoDB API accept and report "
+            "the encryption of a table."
         ),
         "dynamodb_cors_origin": (
             "Origin of the web pages that may call the DynamoDB API (CORS), such as "
@@ -348,6 +366,7 @@ _MAY_BE_ZERO: Final = (
 )
 
 # Matches the empty string, "*", or a value of the HTTP header Origin.
+_HOST_NAME: Final = re.compile(r"\*|[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _ORIGIN: Final = re.compile(r"|\*|[a-z][a-z0-9+.-]*://[a-z0-9.:\[\]_-]+")
 _DEFAULT_PORT: Final = re.compile(r"http://.*:80|https://.*:443")
 
@@ -359,11 +378,22 @@ def check_config(config: NodeConfig) -> None:
             raise _invalid(name, "must not be negative")
         if name not in _MAY_BE_ZERO and isinstance(value, int) and value <= 0:
             raise _invalid(name, f"must be above 0, not {value}")
+    if config.disk_encryption not in ("", "external"):
+        raise _invalid(
+            "disk_encryption", "must be external if all disks are encrypted, and otherwise not set"
+        )
     if not _ORIGIN.fullmatch(config.dynamodb_cors_origin):
         raise _invalid(
             "dynamodb_cors_origin",
             "must be * or one origin, such as http://localhost:3000, without a path",
         )
+    for host in config.http_host_names:
+        if not _HOST_NAME.fullmatch(host):
+            raise _invalid(
+                "http_hosts",
+                f"contains {host!r}, but a name must be * or like db.example.com, without a "
+                "scheme or port",
+            )
     for origin in config.http_origins:
         # Browsers omit the default port, so such an origin would never match.
         if not _ORIGIN.fullmatch(origin) or _DEFAULT_PORT.fullmatch(origin):

@@ -263,6 +263,29 @@ if sys.platform == "win32":
             raise ctypes.WinError(code)
 
 
+def create_private(
+    path: str | os.PathLike[str], flags: int, like: str | os.PathLike[str] | None = None
+) -> int:
+    """Create a file that only its owner and administrators can access, and return its descriptor.
+
+    ``flags`` are those of ``os.open``. If the file ``like`` is given, the new file gets its
+    permissions instead. Raises ``FileExistsError`` if the path exists.
+    """
+    if sys.platform == "win32":
+        from kvorum.base.windows_files import create_file
+
+        return create_file(path, flags, like)
+    else:
+        descriptor = os.open(path, flags | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            if like is not None and IS_POSIX:
+                _copy_permissions(like, descriptor)
+        except BaseException:
+            os.close(descriptor)
+            raise
+        return descriptor
+
+
 def free_disk_bytes(path: str | os.PathLike[str]) -> int:
     """Return the space that is available on the file system of a path. Raises ``OSError``."""
     import shutil
@@ -592,11 +615,8 @@ def reset_signals_after_fork(numbers: list[int], reset: Callable[[], None]) -> N
         os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)
 
 
-def copy_permissions(source: "os.PathLike[str]", descriptor: int) -> None:
-    """Give an open file the mode of ``source``, and its owner and group as far as that is allowed.
-
-    On Windows, the file keeps the permissions that it has inherited from its folder.
-    """
+def _copy_permissions(source: str | os.PathLike[str], descriptor: int) -> None:
+    """Give an open file the mode of ``source``, and its owner and group if that is allowed."""
     if sys.platform != "win32":
         status = os.stat(source)
         mode = status.st_mode & 0o777

@@ -137,6 +137,8 @@ REAP_ROUNDS_MAX: Final = Constant("reap_rounds_max", 16, (2,))
 
 # A larger Raft log is compacted, even if an unavailable replica has not received its entries.
 RAFT_LOG_BYTES: Final = Constant("raft_log_bytes", 16 << 20, (1, 2_000, 20_000))
+# The put ids of entries that are compacted early are stored and copied in batches of this size.
+PUT_IDS_PER_ROW: Final = Constant("put_ids_per_row", 4096, (1, 4))
 # The applied index is saved whenever this many entries have been applied. After a restart, the
 # entries since the last save are applied again, which is harmless.
 SAVE_AFTER_ENTRIES: Final = Constant("save_after_entries", 256, (1, 4))

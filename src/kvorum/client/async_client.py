@@ -119,8 +119,9 @@ class AsyncClient(AsyncStoreCalls):
         """Return the table with this name. The table ``default`` always exists.
 
         ``values`` is the codec for the table's values: ``kvorum.TEXT``, ``kvorum.JSON`` or your own
-        ``kvorum.Codec``. It can also be a dataclass, a ``msgspec.Struct`` or a pydantic model,
-        whose instances are then stored as JSON. Without it, values are ``bytes``.
+        ``kvorum.Codec``. It can also be a dataclass, a ``msgspec.Struct``, a pydantic model, or a
+        type such as ``int`` or ``list[str]``, whose instances are then stored as JSON. Without it,
+        values are ``bytes``.
 
         This call sends no request. If the table does not exist, its first use raises
         ``UnknownTable``.

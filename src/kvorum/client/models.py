@@ -1,4 +1,4 @@
-"""Codecs for model classes: dataclasses, msgspec structs and pydantic models.
+"""Codecs for models: dataclasses, msgspec structs, pydantic models, and types like ``list[int]``.
 
 Models are stored as JSON, so that ``kvorum.JSON``, HTTP clients and other languages can read them.
 pydantic converts its own classes, and msgspec converts the others. pydantic is imported only for a
@@ -7,16 +7,19 @@ class that was defined with it, so it is not a dependency.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import is_dataclass
+from decimal import Decimal
+from enum import Enum
 from functools import lru_cache, partial
-from typing import Any, Final, get_origin
+from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
 from kvorum.base.overrides import override
-from kvorum.client.arguments import JSON, Codec
+from kvorum.client.arguments import BYTES, JSON, TEXT, Codec
 from kvorum.client.model_comparison import first_difference
+from kvorum.client.unknown_fields import UnknownFields
 from kvorum.errors import BadRequest
 
 # The first version that can read a field by its name even if the field has an alias.
@@ -24,9 +27,12 @@ PYDANTIC_VERSION_MIN: Final = (2, 11)
 # What pydantic writes in place of a ``SecretStr`` or ``SecretBytes``.
 SECRET_MASK: Final = b'"**********"'
 ALLOWED: Final = (
-    "kvorum.TEXT, kvorum.JSON, a kvorum.Codec, or a class that is a dataclass, a msgspec.Struct or "
-    "a pydantic model"
+    "kvorum.TEXT, kvorum.JSON, a kvorum.Codec, a class that is a dataclass, a msgspec.Struct or a "
+    "pydantic model, or a standard type such as int or list[str]"
 )
+STANDARD_TYPES: Final = (bool, int, float, Decimal, list, tuple, dict, set, frozenset)
+# The core may not import these modules, because they also have clocks and randomness.
+STANDARD_MODULES: Final = ("datetime", "uuid")
 
 
 class ModelCodec(Codec[Any]):
@@ -37,21 +43,25 @@ class ModelCodec(Codec[Any]):
     def __init__(self, model: Any) -> None:
         """``model`` is a class, or a generic class with its arguments, such as ``Page[User]``."""
         self._model = model
-        self._class = get_origin(model) or model
+        kind = get_origin(model) or model
+        self._class = dict if _is_typed_dict(kind) else kind
         super().__init__(self._validated_json, self._decoder(), JSON.content_type)
 
     def _decoder(self) -> Any:
         return msgspec.json.Decoder(self._model).decode
 
     def _json(self, value: Any) -> bytes:
+        if self._class is Decimal:
+            return str(value).encode()  # Without quotes, so that ``add`` takes it for a number.
         return msgspec.json.encode(value)
 
     def _validated_json(self, value: Any) -> bytes:
-        name = self._class.__name__
-        if not isinstance(value, self._class):
+        name = self._model.__name__
+        # Type checkers accept an int as a float.
+        if not isinstance(value, (int, float) if self._class is float else self._class):
             raise BadRequest(
-                f"with values={name}, a value must be an instance of {name}, not "
-                f"{type(value).__name__}"
+                f"with values={name}, a value must be an instance of {self._class.__name__}, "
+                f"not {type(value).__name__}"
             )
         data = self._json(value)
         # Most classes do not check the types of their fields. Without this check, one mistaken
@@ -68,6 +78,14 @@ class ModelCodec(Codec[Any]):
                 f"{difference}. {self._advice(data)}"
             )
         return data
+
+    @override
+    def _undecoded_parts(self, read: list[tuple[bytes, Any]]) -> Callable[[bytes, Any], bytes]:
+        return UnknownFields(read, self._json, self._as_known).added_to
+
+    def _as_known(self, data: bytes) -> bytes:
+        """Return a stored value as the model would write it, which is without unknown fields."""
+        return self._json(self.decode(data))
 
     def _advice(self, data: bytes) -> str:
         return (
@@ -160,6 +178,8 @@ def _old_pydantic(model: type) -> BadRequest:
 
 def model_codec(model: Any) -> Codec[Any]:
     """Return the codec for a model class. Raises ``BadRequest`` for anything else."""
+    if model is str or model is bytes:
+        return TEXT if model is str else BYTES
     kind = get_origin(model) or model
     if not isinstance(kind, type):
         raise BadRequest(f"values= must be {ALLOWED}, not an instance of {type(model).__name__}")
@@ -169,7 +189,23 @@ def model_codec(model: Any) -> Codec[Any]:
         return _cached(ModelCodec, model)
     if any(base.__module__.startswith("pydantic.") for base in kind.__mro__):
         raise _old_pydantic(kind)
+    is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_fields")
+    is_standard = kind in STANDARD_TYPES or kind.__module__ in STANDARD_MODULES
+    if is_standard or issubclass(kind, Enum) or is_named_tuple or _is_typed_dict(kind):
+        return _cached(PydanticCodec if _has_pydantic_model(model) else ModelCodec, model)
     raise BadRequest(f"values={kind.__name__}: must be {ALLOWED}")
+
+
+def _is_typed_dict(kind: type) -> bool:
+    """Unlike ``typing.is_typeddict``, this also recognizes the class of ``typing_extensions``."""
+    return issubclass(kind, dict) and hasattr(kind, "__required_keys__")
+
+
+def _has_pydantic_model(model: Any) -> bool:
+    """Return whether a type such as ``dict[str, list[Line]]`` contains a pydantic model."""
+    return hasattr(model, "__pydantic_validator__") or any(
+        map(_has_pydantic_model, get_args(model))
+    )
 
 
 # Cached because applications call ``client.table`` for each request, and a codec is slow to build.

@@ -30,9 +30,6 @@ class ReadCaveats:
         self._reported = 0
         self.warn: Callable[[IncompleteReadWarning], None] = _warn
 
-    def has_reported(self, flag: int) -> bool:
-        return self._reported & flag != 0
-
     def add(self, flags: int) -> None:
         """Report the causes that the flags of a response name."""
         for flag, cause in CAUSES.items():

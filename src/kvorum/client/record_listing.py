@@ -21,9 +21,10 @@ from kvorum.base.backoff import FIRST_PAUSE_US, Backoff
 from kvorum.base.durations import SLOW_REQUEST_HEDGE
 from kvorum.base.overrides import override
 from kvorum.client.arguments import BYTES, Codec, Key, quorum
+from kvorum.client.earlier_states import EarlierStates, Place
 from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of, size_of_first_page
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.client.ops.requests import Get, Request, decode_found, make_get
+from kvorum.client.ops.requests import Get, Put, Request, decode_found, make_get
 from kvorum.client.results import Found
 from kvorum.errors import KvorumError, QuorumNotMet, Throttled
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
@@ -186,7 +187,7 @@ class PagePlanner:
         self._parallel = 1
 
 
-class RecordWalk:
+class RecordWalk(EarlierStates):
     """Lists the records of a table and reads their values.
 
     The client runs the requests from ``next_requests``, passes their results to ``read_page``, and
@@ -205,7 +206,7 @@ class RecordWalk:
         first_page_size: int | None = None,
     ) -> None:
         """If ``plain`` is true, records that have a sort key are skipped."""
-        self._table = table
+        super().__init__(table)
         self._r = quorum("r", r)
         self._sloppy = sloppy
         self._codec = codec
@@ -220,6 +221,7 @@ class RecordWalk:
         # The fill at which a node may end the first page, or 0 for a full page.
         self._first_fill = max(1, size * FULL_PAGE // PAGE_RECORDS) if size < PAGE_RECORDS else 0
         self._rows: list[RecordRow] = []  # Records that were listed but not yet returned.
+        self._last: Place | None = None  # The last record that was returned.
         self._count = READ_FIRST_COUNT
         self._needs_keys = False  # Whether the listing continues with a page of keys.
         # The requests of the current round.
@@ -233,7 +235,7 @@ class RecordWalk:
     def next_requests(self, routes: Routes) -> list[Request[Any]]:
         """Return the next requests, or an empty list when the listing is complete."""
         unread = [row for row in self._rows if not row[2]]
-        sloppy = False if self._rounds_without_quorum else self._sloppy
+        sloppy = bool(self._sloppy)  # A listing does not follow the table's ``sloppy_reads``.
         self._gets = [
             make_get(self._table, key, sort_key, self._r or None, sloppy, self._codec)
             for key, sort_key, _ in unread[: self._count]
@@ -241,7 +243,8 @@ class RecordWalk:
         self._pages, self._keys_requested = [], False
         if self._listing.done or len(unread) >= self._count:
             return [*self._gets]
-        if self._needs_keys or not _may_request_pages(routes):
+        has_hinted_writes = routes.hinted_writes.concerns(self._table)
+        if self._needs_keys or has_hinted_writes or not _may_request_pages(routes):
             self._keys_requested = True
             return [self._listing.next_page(), *self._gets]
         for start, end, owners in self._planner.plan(self._position, routes):
@@ -269,7 +272,24 @@ class RecordWalk:
         rows = self._take_rows(len(found))
         self._pace(results, bool(rows) or before != (self._listing.start, len(self._rows)))
         by_get = iter(found)
-        return [row if row[2] else (row[0], row[1], next(by_get)) for row in rows]
+        read: list[ReadRow] = [row if row[2] else (row[0], row[1], next(by_get)) for row in rows]
+        if read:
+            self._last = read[-1][:2]
+            if self._on_page():
+                return [row for row in read if not self._is_new(row[:2])]
+        return read
+
+    @override
+    def _place_ahead(self, put: Put[Any], hash_key: bytes) -> Place | None:
+        place, last = (put.partition_key, put.sort_key), self._last
+        is_complete = self._listing.done and not self._rows
+        if last is None or is_complete or (self._plain and put.sort_key):
+            return None
+        return place if self._listing.reaches_after(place, last, hash_key) else None
+
+    @override
+    def _read_of(self, place: Place) -> Request[Any]:
+        return make_get(self._table, *place, self._r or None, bool(self._sloppy), self._codec)
 
     def _add_keys(self, result: Any) -> None:
         if isinstance(result, Throttled):
@@ -310,7 +330,7 @@ class RecordWalk:
             if isinstance(result, Throttled):
                 self._count = max(1, len(found))
                 return found
-            if self._lacks_quorum(result):
+            if isinstance(result, QuorumNotMet) and not self._sloppy:
                 self._rounds_without_quorum = 1 if found else self._rounds_without_quorum + 1
                 if self._rounds_without_quorum < ATTEMPTS:
                     return found
@@ -326,19 +346,6 @@ class RecordWalk:
             largest = max(1, *(get.answer_bytes for get in self._gets))
             self._count = max(1, min(2 * self._count, READ_COUNT_MAX, READ_BYTES // largest))
         return found
-
-    def _lacks_quorum(self, result: Found[Any] | KvorumError) -> bool:
-        """Return whether a get must be repeated with a strict quorum.
-
-        Fallback nodes may have an outdated value for a listed key, and usually have none.
-        """
-        if self._sloppy:
-            return False  # The caller accepts a partial result.
-        if isinstance(result, KvorumError):
-            return isinstance(result, QuorumNotMet)
-        if result.data and self.caveats.has_reported(FALLBACK_READ):
-            return False  # Another region stands in for the owners, so a strict get would fail.
-        return result.fallback_read
 
     def _take_rows(self, gets: int) -> list[RecordRow]:
         """Remove and return the first rows, as far as ``gets`` results of gets complete them."""

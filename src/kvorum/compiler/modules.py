@@ -19,7 +19,7 @@ MYPY_VERSION: Final = "2.4.1"
 # - Long loops in worker threads must stay out, because compiled loops hold the GIL and so stall the
 #   event loop.
 COMPILED: Final = {
-    "api/dynamodb": "api_call leader_functions node_call node_responses runtime stalls",
+    "api/dynamodb": "api_call leader_functions node_call node_responses part_call runtime stalls",
     "api/dynamodb/expressions": "conditions document_paths placeholders updates",
     "api/dynamodb/items": "index_reads operations page_builder",
     "api/dynamodb/schema": "numbers",
@@ -28,7 +28,8 @@ COMPILED: Final = {
     "api/dynamodb_server": "exchange runtime",
     "api/http": "connection exchange request_parser",
     "base": "counters durations fault_points thresholds",
-    "client/core": "connection_pool key_order late_responses node_connection own_writes"
+    "client/core": "connection_pool hinted_writes key_order late_responses node_connection"
+    " doubtful_writes own_writes"
     " partial_reads pending_requests repeat_budget retry_policy routing send_window session"
     " slow_nodes transfers upload_meter",
     "client/net": "sockets",
@@ -37,7 +38,7 @@ COMPILED: Final = {
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage prefetch replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
-    " leader log open_checks primary_region retention terms upkeep",
+    " leader log open_checks primary_region retention saved_put_ids terms upkeep",
     "features/ranges": "range_read",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
     "model/cluster": "ring",
@@ -48,13 +49,14 @@ COMPILED: Final = {
     "protocol/connections": "fair_queue inbound input_pacing outbound peer_connector session",
     "protocol/disk": "durability_queue space",
     "protocol/health": "conditions detection",
+    "protocol/hints": "holders",
     "protocol/peers": "features",
     "protocol/prefetch": "plans queues",
-    "protocol/replicas": "actions dead_ranges due_index merge_remote partition_state"
+    "protocol/replicas": "actions dead_ranges due_index lost_leaves merge_remote partition_state"
     " reap_generations record_sender record_store read_checks scanner table_scanner table_positions"
     " table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"
-    " deduplication forward get put put_order"
+    " deduplication forward get hint_read put put_order"
     " put_replication quorum_read range_chunks replica_handler replica_set validation",
     "server": "environment node_driver",
     "server/disk": "flush_threads",

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
+from kvorum.client.sync_client import Client
 from kvorum.evaluate.daily_cycle import evaluate_daily_cycle
 from kvorum.evaluate.divergent_versions import evaluate_versions
 from kvorum.evaluate.latency import (
@@ -16,7 +17,8 @@ from kvorum.evaluate.load_balance import evaluate_load_balance, evaluate_strateg
 from kvorum.evaluate.report import Section
 from kvorum.evaluate.scalability import DEFAULT_NODES_MAX, evaluate_growth
 from kvorum.local.child_processes import LocalCluster
-from kvorum.server.disk.engine_registry import default_engine
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.server.disk.engine_registry import development_engine
 from kvorum.testing.processes import running
 
 MEASURED: Final[dict[str, tuple[Callable[[list[str], float, Progress], Section], ...]]] = {
@@ -54,7 +56,10 @@ def run_experiments(
         for experiment in experiments
     ]
     if measured:
-        with running(LocalCluster, NODES, default_engine()) as cluster:
+        with running(LocalCluster, NODES, development_engine()) as cluster:
+            with Client(cluster.addresses) as client:
+                # In the paper, fallback nodes count toward the quorum of a read too.
+                client.set_table(DEFAULT_TABLE, sloppy_reads=True)
             for measure in measured:
                 yield measure(cluster.addresses, effort, on_load_progress)
     for name, experiments in SIMULATED.items():

@@ -136,7 +136,8 @@ class SimulatedUser:
         if self._stats.is_closed:
             return
         key = self._cluster.random.choice(self._keys)
-        self._submit(make_get(DEFAULT_TABLE, key, b"", None, None))
+        # In the paper, fallback nodes count toward the quorum of a read too.
+        self._submit(make_get(DEFAULT_TABLE, key, b"", None, sloppy=True))
 
     def _submit(self, request: Get | Put) -> None:
         self._request = request

@@ -3,8 +3,8 @@
 The server and the simulator pass this list to ``Node``. It is not in ``features/__init__.py``, so
 that one feature can be imported without importing all the others.
 
-The DynamoDB API is in a higher layer, so it appends its two features itself: ``NativePort`` and
-``VectorSearch`` (``api/dynamodb/native_port.py``).
+The DynamoDB API is in a higher layer, so it appends its features itself: ``NativePort``,
+``VectorSearch`` and ``TransactionCuts`` (``api/dynamodb/native_port.py``).
 """
 
 from typing import Final
@@ -15,7 +15,6 @@ from kvorum.features.backup.reader import BackupReader
 from kvorum.features.backup.run_writer import RunWriter
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.hot_keys.feature import HotKeys
-from kvorum.features.layout_conversion import LayoutConversion
 from kvorum.features.listing.list_keys import KeyListing
 from kvorum.features.listing.record_pages import RecordPages
 from kvorum.features.load.feature import LoadMonitor
@@ -49,5 +48,4 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     LoadMonitor,
     SlowPeers,
     HotKeys,
-    LayoutConversion,
 )

@@ -69,6 +69,14 @@ class TracingHandler(ReplyHandler):
         self.trace.record_new_requests("asked")
 
     @override
+    def on_incomplete(self, peer: int, generation: int, record: bytes) -> None:
+        self.trace.on_link_event(
+            peer, "behind", f"{len(record)} bytes, from a replica that is still receiving its data"
+        )
+        self.handler.on_incomplete(peer, generation, record)
+        self.trace.record_new_requests("asked")
+
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         self.trace.on_link_event(peer, "refused", f"status {status}")
         self.handler.on_refusal(peer, status, payload)

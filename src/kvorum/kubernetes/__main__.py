@@ -1,4 +1,4 @@
-"""The entry point of the containers in ``deploy/helm`` and ``deploy/kubernetes``."""
+"""The entry point of the containers in ``deploy/helm``."""
 
 import argparse
 import json
@@ -10,7 +10,6 @@ import structlog
 from kvorum.errors import KvorumError
 from kvorum.kubernetes.api import Api, ApiError
 from kvorum.kubernetes.sizing import apply_replicas
-from kvorum.kubernetes.upgrade_guards import check_upgrade
 from kvorum.server.logging_setup import configure_logs
 
 
@@ -25,9 +24,9 @@ def main() -> int:
     job.add_argument("--replicas", type=int, required=True)
     job.add_argument("--partitions", type=int, required=True)
     job.add_argument("--setting", action="append", default=[], help="a setting to validate")
-    job.add_argument("--job", help="the name of this Job")
-    job.add_argument("--engine")
-    job.add_argument("--tls", choices=["required", "optional", "disabled"])
+    job.add_argument("--job", required=True, help="the name of this Job")
+    job.add_argument("--engine", required=True)
+    job.add_argument("--tls", required=True, choices=["required", "optional", "disabled"])
     job.add_argument("--autoscaled", action="store_true", help="keep the current size")
     job.add_argument("--helm-upgrade", action="store_true", help="Helm itself runs this Job")
     for command in (node, job):
@@ -35,7 +34,7 @@ def main() -> int:
     arguments, serve_options = parser.parse_known_args()
     for variable in ("POD_NAME", "POD_NAMESPACE", "KUBERNETES_SERVICE_HOST"):
         if variable not in os.environ:
-            parser.error(f"{variable} is not set; run this program with the manifests in deploy/")
+            parser.error(f"{variable} is not set; run this program with the chart in deploy/helm")
     configure_logs(os.environ["POD_NAME"], as_json=True)
     try:
         api = Api(os.environ["POD_NAMESPACE"])
@@ -53,21 +52,21 @@ def main() -> int:
 def _run_job(api: Api, values: argparse.Namespace) -> None:
     # Imported here because a node without TLS does not need the certificate library.
     from kvorum.kubernetes.bootstrap import bootstrap, check_settings, delete_earlier_jobs
+    from kvorum.kubernetes.upgrade_guards import check_upgrade
+    from kvorum.kubernetes.users import record_running_users
 
-    # Compatibility with data of 0.2.0: its chart passes no --job, and needs only the Secrets.
-    if values.job:
-        delete_earlier_jobs(api, values.name, values.job)
-        check_upgrade(api, values.name, values.engine, values.tls)
+    delete_earlier_jobs(api, values.name, values.job)
+    check_upgrade(api, values.name, values.engine, values.tls)
     check_settings(values.setting)
+    record_running_users(api, values.name)
     bootstrap(api, values.name, values.replicas, values.partitions, values.users)
-    if values.job:
-        apply_replicas(
-            api,
-            values.name,
-            values.replicas,
-            is_autoscaled=values.autoscaled,
-            by_helm=values.helm_upgrade,
-        )
+    apply_replicas(
+        api,
+        values.name,
+        values.replicas,
+        is_autoscaled=values.autoscaled,
+        by_helm=values.helm_upgrade,
+    )
 
 
 if __name__ == "__main__":

@@ -7,17 +7,15 @@ this Job's service account can read them through the API, which keeps the CA's k
 import os
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from kvorum.base.config import MEANINGS
 from kvorum.cli.node.settings import read_config
-from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
 from kvorum.errors import SettingsInvalid
 from kvorum.kubernetes.api import Api, Object, annotations_of, version_of
 from kvorum.kubernetes.founding import STARTED_CLUSTER
 from kvorum.kubernetes.stateful_set import address_of, claims_of, pods_of
+from kvorum.kubernetes.user_secrets import create_secrets
 from kvorum.model.cluster.topology import (
     DEFAULT_N,
     ENTROPY_BYTES,
@@ -25,7 +23,6 @@ from kvorum.model.cluster.topology import (
     encode_topology,
     make_topology,
 )
-from kvorum.model.users import key_of
 from kvorum.server.disk.datadir import TOPOLOGY_FILE
 from kvorum.server.tls.certificates import new_cluster
 
@@ -42,7 +39,7 @@ def check_settings(names: Iterable[str]) -> None:
 
 
 def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterable[str]) -> None:
-    """Define a new cluster unless the StatefulSet ``name`` has volumes, and publish credentials."""
+    """Define a new cluster unless the StatefulSet ``name`` has volumes, and create the Secrets."""
     secret_name = f"{name}-cluster"
     secret = api.find(f"secrets/{secret_name}")
     files = {key: b64decode(text) for key, text in (secret or {}).get("data", {}).items()}
@@ -59,9 +56,10 @@ def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterab
             )
         files[CLUSTER_FILE] = new_cluster().encode()
     pods = [f"{name}-{ordinal}" for ordinal in range(DEFAULT_N)]
+    is_new_cluster = not (volumes or (files.get(TOPOLOGY_FILE) and _can_start_pods(api, name)))
     if volumes:
         files.setdefault(TOPOLOGY_FILE, b"")  # The volumes have the topology.
-    elif not (files.get(TOPOLOGY_FILE) and _can_start_pods(api, name)):
+    elif is_new_cluster:
         founders = tuple(
             Member(number, pod, *address_of(pod, api.namespace))
             for number, pod in enumerate(pods[: replicas or DEFAULT_N], 1)
@@ -69,12 +67,7 @@ def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterab
         topology = make_topology(founders, DEFAULT_N, partitions, os.urandom(ENTROPY_BYTES))
         files[TOPOLOGY_FILE] = encode_topology(topology)
     _save(api, name, secret_name, secret, files)
-
-    addresses = ",".join(str(address_of(pod, api.namespace)) for pod in pods)
-    for user in users:
-        secret_name = f"{name}-user-{user}"
-        credentials = _credentials(files[CLUSTER_FILE], user, addresses)
-        _save(api, name, secret_name, api.find(f"secrets/{secret_name}"), credentials)
+    create_secrets(api, name, users, is_new_cluster)
 
 
 def _can_start_pods(api: Api, name: str) -> bool:
@@ -103,20 +96,6 @@ def delete_earlier_jobs(api: Api, name: str, job: str) -> None:
     """Delete the Jobs for other values, so that kubectl runs them again if those values return."""
     selectors = f"labelSelector=app={name}-bootstrap&fieldSelector=metadata.name!={job}"
     api.request("DELETE", f"jobs?{selectors}&propagationPolicy=Background")
-
-
-def _credentials(cluster_file: bytes, user: str, addresses: str) -> dict[str, bytes]:
-    """Return the first key of a user, which becomes valid when a pod creates that user."""
-    with TemporaryDirectory() as folder:
-        file = Path(folder, CLUSTER_FILE)
-        file.write_bytes(cluster_file)
-        authorities, key = read_ca(str(file)), key_of(read_users_key(str(file)), user, 1)
-    return {
-        "url": format_connection_url(addresses, b"".join(authorities), f"{user}.1", key).encode(),
-        "username": f"{user}.1".encode(),
-        "password": key.encode(),
-        "ca.pem": "".join(map(pem_of, authorities)).encode(),
-    }
 
 
 def _save(api: Api, app: str, name: str, old: Object | None, files: dict[str, bytes]) -> None:

@@ -9,8 +9,9 @@ from kvorum.errors import SettingsInvalid
 from kvorum.features.rebalancing.transitions import next_member_id
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.server.disk.atomic_write import write_atomically
-from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, has_data
+from kvorum.server.disk.datadir import TOPOLOGY_FILE, has_data
 from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.disk.folders import STORE_FOLDER
 from kvorum.storage.identity import read_identity
 
 
@@ -33,6 +34,14 @@ class DataDirectory:
             if member := topology.named(self._name):
                 return topology.cluster_id.hex(), member.id
         return None
+
+    def engine(self) -> str:
+        """Return the engine that the directory has now, or "" if its node has never started."""
+        if has_data(self.path):
+            with closing(DiskFolder(str(self.path / STORE_FOLDER))) as folder:
+                if identity := read_identity(folder):
+                    return identity.engine
+        return ""
 
     def was_removed_from(self, topology: Topology) -> bool:
         """Return whether the topology proves that the directory's member has been removed."""

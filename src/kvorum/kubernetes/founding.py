@@ -5,10 +5,9 @@ copy is enough. Deployment tools may delete or replace the Lease, but they do no
 """
 
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import Final
 
-from kvorum.kubernetes.api import Api, ApiError, Object, annotations_of, version_of
+from kvorum.kubernetes.api import Api, Object, annotations_of, version_of
 from kvorum.kubernetes.lease import read_lease
 from kvorum.kubernetes.stateful_set import set_name_of
 
@@ -21,13 +20,13 @@ MARKED_CLAIMS: Final = 3
 def has_started(api: Api, pod: str, cluster_id: bytes) -> bool:
     return any(
         annotations_of(item).get(STARTED_CLUSTER) == cluster_id.hex()
-        for _, item in _records(api, set_name_of(pod))
+        for _, item in marked_objects(api, set_name_of(pod))
     )
 
 
 def mark_started(api: Api, pod: str, cluster_id: bytes, engine: str) -> None:
     """Record the cluster of a running node, and its engine for ``upgrade_guards.py``."""
-    for path, item in _records(api, set_name_of(pod)):
+    for path, item in marked_objects(api, set_name_of(pod)):
         marks = {STARTED_CLUSTER: cluster_id.hex()}
         if engine and item["metadata"]["name"] == f"data-{pod}":
             marks[ENGINE] = engine
@@ -35,17 +34,11 @@ def mark_started(api: Api, pod: str, cluster_id: bytes, engine: str) -> None:
             api.update(path, version_of(item), {"metadata": {"annotations": marks}})
 
 
-def _records(api: Api, name: str) -> Iterator[tuple[str, Object]]:
+def marked_objects(api: Api, name: str) -> Iterator[tuple[str, Object]]:
+    """Yield the path and the contents of each object that has a copy of the record."""
     # Read the Lease first, which fails while the pod's Role is not in effect yet.
     yield f"leases/{name}", read_lease(api, name)
     for ordinal in range(MARKED_CLAIMS):
         path = f"persistentvolumeclaims/data-{name}-{ordinal}"
-        try:
-            claim = api.find(path)
-        except ApiError as error:
-            # Compatibility with data of 0.2.0: its manifests give no access to the claims.
-            if error.status == HTTPStatus.FORBIDDEN:
-                return
-            raise
-        if claim is not None:
+        if (claim := api.find(path)) is not None:
             yield path, claim

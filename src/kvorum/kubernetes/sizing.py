@@ -8,17 +8,15 @@ A StatefulSet that is replaced or created again also has one replica. If its clu
 chart's value could be too small, so ``membership.py`` takes the size from the members instead.
 """
 
-import json
 from http import HTTPStatus
 from typing import Final
 
 from kvorum.kubernetes.api import Api, ApiError, Object, annotations_of, version_of
-from kvorum.kubernetes.stateful_set import INITIAL, claims_of, has_default_size, ordinal_of, pods_of
+from kvorum.kubernetes.stateful_set import INITIAL, claims_of, has_default_size
 
 # The chart renders the first annotation, and the Job writes the second.
 RENDERED: Final = "kvorum/replicas"
 APPLIED: Final = "kvorum/applied-replicas"
-LAST_APPLIED_MANIFEST: Final = "kubectl.kubernetes.io/last-applied-configuration"
 # Each change of a pod's status changes the StatefulSet too, and makes a concurrent write fail.
 ATTEMPTS_MAX: Final = 20
 
@@ -59,13 +57,7 @@ def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_h
         size: int | None = _intended_size(item) if keeps_size else value
         if keeps_size and size and has_default_size(item) and _has_earlier_cluster(api, item):
             size = None  # The pods restore the size.
-        is_first_apply = not by_helm and APPLIED not in annotations
-        if is_first_apply and item["spec"]["replicas"] == 1 and len(pods := pods_of(api, name)) > 1:
-            # Compatibility with data of 0.2.0: kubectl has reset the size that its chart had
-            # rendered. The other pods still exist, because they must hand over their data.
-            size = max(value, ordinal_of(pods[-1]["metadata"]["name"]) + 1)
-        record = {APPLIED: previous if is_autoscaled else str(value)}
-        metadata = {"annotations": _without_applied_size(annotations) | record}
+        metadata = {"annotations": {APPLIED: previous if is_autoscaled else str(value)}}
         spec = {"replicas": size}
         try:
             if size is None:
@@ -90,12 +82,3 @@ def _has_earlier_cluster(api: Api, item: Object) -> bool:
         claim["metadata"]["creationTimestamp"] < metadata["creationTimestamp"]
         for claim in claims_of(api, metadata["name"])
     )
-
-
-def _without_applied_size(annotations: dict[str, str]) -> dict[str, str]:
-    """Return the annotation that keeps a client-side ``kubectl apply`` from resetting the size."""
-    # Compatibility with data of 0.2.0: its chart rendered the size.
-    manifest = json.loads(annotations.get(LAST_APPLIED_MANIFEST, "{}"))
-    if manifest.get("spec", {}).pop("replicas", None) is None:
-        return {}
-    return {LAST_APPLIED_MANIFEST: json.dumps(manifest)}

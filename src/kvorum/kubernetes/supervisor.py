@@ -22,10 +22,11 @@ from kvorum.kubernetes.data_directory import DataDirectory
 from kvorum.kubernetes.events import Events
 from kvorum.kubernetes.founding import has_started, mark_started
 from kvorum.kubernetes.membership import reconcile
-from kvorum.kubernetes.node_process import NodeProcess, option_in, resolves_to
+from kvorum.kubernetes.node_process import NodeProcess, resolves_to
 from kvorum.kubernetes.sizing import set_initial_size
 from kvorum.kubernetes.stateful_set import StatefulSet, address_of, set_name_of
 from kvorum.kubernetes.stop_gate import Termination, is_cut_off, request_restart, termination_of
+from kvorum.kubernetes.user_secrets import publish_keys
 from kvorum.kubernetes.users import Users, apply_users
 from kvorum.kubernetes.zones import should_replace, zone_of
 from kvorum.model.cluster.topology import Topology
@@ -59,6 +60,7 @@ class Supervisor:
         self._name = name
         self._serve_options = serve_options
         self._users = users
+        self._has_applied_users = False
         self._address = address_of(name, api.namespace)
         self._seeds = f"{os.environ['KVORUM_NODES']},{self._address}"
         self._data = DataDirectory(DATA, name)
@@ -154,7 +156,7 @@ class Supervisor:
     def _serve(self, node: NodeProcess) -> None:
         """Configure the node and reconcile the membership, until it exits or SIGTERM arrives."""
         is_configured, began = False, time.monotonic()
-        reconcile_at = began
+        reconcile_at = users_at = began
         while self._terminated_at is None and node.exit_code() is None:
             time.sleep(POLL_SECONDS)
             if node.is_starting():
@@ -163,6 +165,9 @@ class Supervisor:
                 is_early = time.monotonic() - began < STARTUP_SECONDS
                 with suppress(ApiError, KvorumError) if is_early else self._attempt("Starting"):
                     is_configured = self._configure()
+            if is_configured and time.monotonic() >= users_at:
+                self._reconcile_users()
+                users_at = time.monotonic() + RECONCILE_SECONDS
             if time.monotonic() >= reconcile_at:
                 with self._attempt("WaitingToScale"):
                     pods = StatefulSet.of_pod(self._api, self._name)
@@ -170,18 +175,26 @@ class Supervisor:
                         reconcile(self._api, self._client(), pods, self._events)
                 reconcile_at = time.monotonic() + RECONCILE_SECONDS
 
+    def _reconcile_users(self) -> None:
+        """Apply the declared users once, and keep their Secrets up to date."""
+        name = set_name_of(self._name)
+        # A rollout reaches the first pod last, so no pod with older values can undo a change.
+        if not self._users or self._name != f"{name}-0":
+            return
+        if not self._has_applied_users:
+            with self._attempt("WaitingForUsers"):
+                apply_users(self._api, name, self._client(), self._users)
+                self._has_applied_users = True
+        with self._attempt("WaitingForUsers"):
+            publish_keys(self._api, name, self._client(), self._users, os.environ["KVORUM_SECURE"])
+
     def _configure(self) -> bool:
-        """Apply the users and the zone. Return False if the node has not joined yet."""
+        """Apply the zone. Return False if the node has not joined yet."""
         client = self._client()
         topology = client.learn_topology()
         if (member := topology.named(self._name)) is None:
             return False
-        engine = option_in(self._serve_options, "--engine")
-        mark_started(self._api, self._name, topology.cluster_id, engine)
-        pods = StatefulSet.of_pod(self._api, self._name)
-        # A rollout reaches the first pod last, so no pod with older values can undo this change.
-        if self._users and pods.replicas_to_include(self._name) == 1:
-            apply_users(client, self._users)
+        mark_started(self._api, self._name, topology.cluster_id, self._data.engine())
         zone = zone_of(self._api, self._name)
         if should_replace(member.zone, zone):
             client.change_member(self._name, "set", zone=zone)

@@ -36,6 +36,7 @@ from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data, holder_of
+from kvorum.server.disk.engine_registry import SUBSTITUTE, is_default_installed
 from kvorum.server.signals import Terminal
 
 STOP_TIMEOUT_SECONDS: Final = 20.0
@@ -265,9 +266,9 @@ class LocalCluster:
     ) -> None:
         """Write the topology file, without starting any node.
 
-        An empty ``engine`` selects the engine of the existing data. ``ports`` has the extra ports
-        of each node, in the order of the members. ``secure`` is the cluster file for TLS, or empty
-        for no TLS.
+        An empty ``engine`` leaves the choice to each node, except that new nodes use LMDB if the
+        default engine is not installed. ``ports`` has the extra ports of each node, in the order
+        of the members. ``secure`` is the cluster file for TLS, or empty for no TLS.
         """
         require_posix("Starting nodes")
         self.secure = secure
@@ -301,6 +302,8 @@ class LocalCluster:
         command += self._options
         if self.engine:
             command += ["--engine", self.engine]
+        elif not is_default_installed() and not has_data(data):
+            command += ["--engine", SUBSTITUTE]
         if self.engine != "memory":
             command += ["--data", str(data)]
         for name, port in asdict(ports).items():

@@ -6,11 +6,15 @@ which says "committed" or "aborted" and never changes. A request that finds a lo
 record to choose between the new item and the old one. All items therefore change at the same
 instant, even if a node crashes just before or after it. Finally, each lock is replaced by the item
 that was chosen.
+
+``dynamodb_cuts.py`` explains how transactions stay whole in a failover.
 """
 
 from typing import Any, Final
 
 import msgspec
+
+from kvorum.model.dynamodb_cuts import without_undo
 
 LOCKED: Final = "ItemLocked"  # The name of an internal failure that is never sent to clients.
 # In a stored value, separates the item from the transaction lock that follows it. The item's JSON
@@ -50,12 +54,13 @@ def lock_of(value: bytes | None) -> Lock | None:
     """Return the lock in a stored value, if there is one."""
     if value is None or LOCK_SEPARATOR not in value:
         return None
-    return _unpack(value.partition(LOCK_SEPARATOR)[2])
+    _, separator, packed = (without_undo(value) or b"").partition(LOCK_SEPARATOR)
+    return _unpack(packed) if separator else None
 
 
 def unlocked(value: bytes, is_committed: bool) -> bytes | None:
     """Return a locked value's new item if ``is_committed``, and otherwise its old item."""
-    old, _, packed = value.partition(LOCK_SEPARATOR)
+    old, _, packed = (without_undo(value) or b"").partition(LOCK_SEPARATOR)
     return _unpack(packed).new if is_committed else old or None
 
 
@@ -67,6 +72,28 @@ def commit_record_key(decision: bytes) -> tuple[bytes, bytes]:
 def is_committed(state: bytes | None) -> bool:
     """Return whether a commit record says "committed". ``state`` is None if there is no record."""
     return state is not None and state.startswith(COMMITTED)
+
+
+def commit_record(contents: bytes, cut: int) -> bytes:
+    """Return the record of a commit. ``contents`` is a space and the request's fingerprint."""
+    return COMMITTED + contents + (b" %d" % cut if cut else b"")
+
+
+def cut_of(state: bytes | None) -> int:
+    """Return the cut in a commit record, or 0 if the transaction belongs to none."""
+    words = (state or b"").split(b" ")
+    return int(words[2]) if len(words) > 2 else 0
+
+
+class Unlock(msgspec.Struct, array_like=True):
+    """A request to remove the lock of a decided transaction."""
+
+    decision: bytes
+    is_committed: bool
+    # The generation in which the sender has read the decision. None in a cluster with one region.
+    generation: int | None = None
+    cut: int = 0  # If it is not 0, the old item stays as an undo value of this cut.
+    removable: int = 0  # Earlier undo values up to this cut are no longer needed.
 
 
 class LockRequest(msgspec.Struct, array_like=True):

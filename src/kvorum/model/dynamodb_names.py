@@ -20,6 +20,10 @@ PREFIX: Final = "dynamodb."
 FUNCTION_PREFIX: Final = b"dynamodb."
 # The prefix of the catalog table's keys that store the order of a stream's records.
 STREAM_ORDER_PREFIX: Final = b"order "
+# The HTTP header of commands that copy tables. With it, BatchWriteItem accepts larger batches, and
+# items that do not fit an index. DescribeEndpoints says so. Other endpoints ignore the header.
+COPY_HEADER: Final = b"x-kvorum-copy"
+COPY_WRITES_MAX: Final = 100
 STORED_NAME_MAX: Final = 95  # The name of a storage table has only this much of a longer name.
 _STORAGE: Final = re.compile(r"dynamodb\.(.{3,95})\.[0-9a-f]{12}(\.[0-9]{1,9})?")
 

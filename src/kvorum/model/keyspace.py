@@ -23,7 +23,7 @@ SPACE_ASIDE: Final = b"\x04"
 SPACE_LOG: Final = b"\x05"
 SPACE_DUE: Final = b"\x06"  # The rows of ``protocol/replicas/due_index.py``.
 BEYOND_DUE: Final = b"\x07"
-# The records of a store with the table layout. Only ``storage/layout.py`` sees these keys.
+# The records in an engine. Only the storage layer sees these keys (``storage/layout.py``).
 SPACE_BY_TABLE: Final = b"\x07"
 BEYOND_BY_TABLE: Final = b"\x08"
 
@@ -37,6 +37,10 @@ KEY_FLUSHED: Final = b"\0\0moved"
 KEY_SUMMARY: Final = b"\0\0summary"
 # The latest amendment to that summary. It is read only from the write-ahead log.
 KEY_AMENDMENT: Final = b"\0\0amendment"
+# The position of a copy from another engine (``storage/migrations/engine_copy.py``).
+KEY_CONVERSION: Final = b"\0\0conversion"
+# Present if damage has left rows in the ring layout (``storage/migrations/table_layout.py``).
+KEY_STRANDED: Final = b"\0\0stranded"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
 # a number or an id.
@@ -53,6 +57,10 @@ KEY_BACKUP_RESTORABLE: Final = b"\x00backup-restorable"
 KEY_COMPLETE: Final = b"\x00complete"
 # This key is never stored. A node deletes it to find out whether its disk hangs.
 KEY_DISK_PROBE: Final = b"\x00disk-probe"
+# The lost Merkle leaves (u16 BE each, ``protocol/replicas/lost_leaves.py``). This key is also the
+# prefix for the hashes of their keys whose records have been removed since.
+KEY_DOUBTS: Final = b"\x00doubt"
+BEYOND_DOUBTS: Final = b"\x00doubu"
 # The format of the due index (u8), and the nonce of the last start in which it was complete.
 KEY_DUE: Final = b"\x00due"
 # The epoch to which the stored partition state refers (u64). The default is 1.
@@ -73,11 +81,14 @@ KEY_NOTE_REAPED: Final = b"\x00note-reaped"
 KEY_NOTE_SKIPPED: Final = b"\x00note-skipped"
 # The sizes of the engine and of its records when disk space was shortest (u64 each).
 KEY_PEAK: Final = b"\x00peak"
+# The revision of the protocol (u8). Its absence from a store with data shows that the store is from
+# 0.8.0 or earlier (``protocol/tables/upgrade.py``).
+KEY_REVISION: Final = b"\x00revision"
 # The ``RollbackState`` (msgpack), which has the rollbacks of this disk that the node has found.
 KEY_ROLLBACK: Final = b"\x00rollback"
 KEY_SCRUB: Final = b"\x00scrub"  # The Merkle leaf at which the scrub continues (u32).
 # The members that may have the last replica of a write, as a msgpack map from the member id to the
-# name of the node whose disk was lost (``features/rebalancing/disk_losses.py``).
+# cause, such as the name of a node that has lost data (``features/rebalancing/disk_losses.py``).
 KEY_SURVIVORS: Final = b"\x00survivors"
 KEY_TOPOLOGY: Final = b"\x00topology"  # The most recently applied topology document.
 # A bitmap of the partitions whose reap generation this node has yet to learn from the other
@@ -92,6 +103,9 @@ SPACE_FENCES: Final = b"\x00fence"
 SPACE_GENERATIONS: Final = b"\x00gen"
 # For each member: the last ``DiskMark`` that it has sent (msgpack).
 SPACE_MARKS: Final = b"\x00mark"
+# For each partition: the put ids of recent log entries that have been compacted
+# (``features/atomic/raft/saved_put_ids.py``).
+SPACE_PUT_IDS: Final = b"\x00puts"
 # For each partition: the last reap generation that was raised on this node (u64 BE).
 SPACE_RAISED: Final = b"\x00raised"
 # For each partition: the persistent state of this node's ``RaftLog``.

@@ -7,10 +7,8 @@ Each limit is a replicated register (``model/users.py``). A user's limits are st
 name. A table's limits are stored under the table id, because a name can be reused for another
 table.
 
-Limits are deliberately not part of the table settings. Nodes compare settings in encoded form, so a
-node of an earlier release would never converge on a setting that it does not know. The separation
-also lets the two sides of a network partition change a limit and a setting of the same table
-without losing either change.
+Limits are deliberately not part of the table settings, so that the two sides of a network partition
+can change a limit and a setting of the same table without losing either change.
 """
 
 import re
@@ -28,8 +26,7 @@ REQUESTS: Final = "@requests"
 # name.
 BYTES: Final = "@bytes"
 WORK: Final = "@work"
-# The limit on work is stored as a revoked right to a table of this name. Earlier releases keep,
-# gossip and restore such a register without enforcing it, whereas they would refuse a new kind.
+# The limit on work is stored as a revoked right to a table of this name.
 WORK_REGISTER: Final = "kvorum.work-limit"
 UNIT_BYTES: Final = 4000
 LIMITS: Final = (REQUESTS, BYTES)  # The limits that both tables and users can have.

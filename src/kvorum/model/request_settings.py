@@ -4,7 +4,7 @@ from librt.strings import read_i64_le
 from mypy_extensions import i64
 
 from kvorum.base.counters import TableCounts
-from kvorum.model.tables import TableSettings
+from kvorum.model.tables import TableSettings, option_of
 
 
 class RequestSettings:
@@ -16,7 +16,7 @@ class RequestSettings:
 
     __slots__ = (
         "counts", "durability", "id", "is_current", "number", "r", "resolution", "settings",
-        "sloppy", "ttl_seconds", "w",
+        "sloppy", "sloppy_reads", "ttl_seconds", "w",
     )  # fmt: skip
 
     def __init__(self, settings: TableSettings) -> None:
@@ -29,6 +29,7 @@ class RequestSettings:
         self.w = settings.w
         self.durability: int = settings.durability
         self.sloppy = settings.sloppy
+        self.sloppy_reads: bool = option_of(settings, "sloppy_reads")
         self.resolution = settings.resolution
         self.ttl_seconds = settings.ttl_seconds
         # The table's request counters, cached here by ``counts_of`` in ``protocol/environment.py``.

@@ -81,7 +81,7 @@ class TableChanges(TypedDict, total=False):
         bool | None,
         Option(
             "Whether fallback nodes (stand-ins for unavailable replicas) may count toward "
-            "a quorum.",
+            "a write quorum.",
             default=True,
             flag="--sloppy/--strict",
             is_fixed_for_atomic=True,
@@ -121,6 +121,18 @@ class TableChanges(TypedDict, total=False):
             max=1 << 30,
             label="record",
             template="at most {}",
+        ),
+    ]
+    sloppy_reads: Annotated[
+        bool | None,
+        Option(
+            "Whether gets and ranges return a possibly outdated result instead of failing while "
+            "too few owners are available.",
+            default=False,
+            flag="--sloppy-reads/--strict-reads",
+            label="sloppy reads",
+            is_inherited=False,
+            unsupported={"atomic": "the reads of an atomic table are always current"},
         ),
     ]
 

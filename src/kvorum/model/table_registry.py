@@ -135,7 +135,7 @@ class TableRegistry:
     def version(self) -> int:
         """A hash of all settings, which is equal on nodes that know the same settings.
 
-        Options that were reset do not count, so that the hash matches that of 0.2.0 again.
+        Options that were reset do not count, so that a reset option hashes like an absent one.
         """
         if not self._version:
             encoded = msgspec.msgpack.encode(

@@ -14,8 +14,8 @@ state, so it is commutative, associative and idempotent. States are compared by:
 3. The version (hybrid clock timestamp, member id), and finally the encoded bytes.
 
 Each extra option (one that is not in ``BASIC_OPTIONS``) is a register of its own, in which the
-higher version wins. A node stores and merges it without needing to know its meaning. Nodes of 0.2.0
-discard extra options, but their changes cannot reset one, because an absent option always loses.
+higher version wins. A node stores and merges it without needing to know its meaning. An absent
+option always loses, so a change that omits an option cannot reset it.
 
 Nodes derive the id from the name and the resolution, so that independent creations yield one table
 (``protocol/tables/table_ids.py``). Several ids can still have one name, because the resolutions
@@ -69,6 +69,12 @@ CREATED_ON_FIRST_USE: Final = (*OWN_TABLES, LEGACY_CONSUMERS)
 # of it overrides neither an earlier creation nor a change of the settings.
 CREATION_VERSION_END: Final = 1 << 43
 
+# Compatibility with 0.8.0: two extra options that only nodes use (``protocol/tables/upgrade.py``).
+# This one is set in the table ``default`` while some member may run that release.
+UPGRADE_PENDING: Final = "upgrade_pending"
+# This one never has a value. Its presence shows that a client has chosen the durability ``one``.
+DURABILITY_CHOSEN: Final = "durability_chosen"
+
 TABLE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 _OPTION_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,63}")
 
@@ -89,7 +95,7 @@ class TableSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     r: int
     w: int
     resolution: Resolution = Resolution.SIBLINGS
-    durability: Durability = Durability.ONE
+    durability: Durability = Durability.QUORUM
     sloppy: bool = True
     ttl_seconds: int = 0  # 0 means that values do not expire by default.
     max_siblings: int = MAX_SIBLINGS
@@ -122,7 +128,8 @@ def options_of(settings: TableSettings) -> dict[str, Any]:
 
 def extra_options_of(settings: TableSettings) -> dict[str, OptionValue]:
     """Return the extra options that differ from their defaults, including unknown options."""
-    return {option.name: option.value for option in settings.extra if option.value is not None}
+    extra = without_upgrade_state(settings).extra
+    return {option.name: option.value for option in extra if option.value is not None}
 
 
 def with_options(
@@ -307,6 +314,28 @@ def without_resets(settings: TableSettings) -> TableSettings:
     if not settings.extra:
         return settings
     extra = tuple(option for option in settings.extra if option.value is not None)
+    return msgspec.structs.replace(settings, extra=extra)
+
+
+def with_chosen_durability(settings: TableSettings) -> TableSettings:
+    """Return the settings with a mark that keeps an upgrade from raising their durability."""
+    if settings.durability != Durability.ONE:
+        return settings
+    return with_extra_options(settings, {DURABILITY_CHOSEN: None}, settings.version)
+
+
+def has_earlier_default_durability(settings: TableSettings) -> bool:
+    """Return whether a table has the durability ``one`` from 0.8.0 or an earlier release."""
+    is_chosen = any(option.name == DURABILITY_CHOSEN for option in settings.extra)
+    return settings.durability == Durability.ONE and not is_chosen
+
+
+def without_upgrade_state(settings: TableSettings) -> TableSettings:
+    """Return the settings that concern users, without the options that only nodes use."""
+    if not settings.extra:
+        return settings
+    hidden = UPGRADE_PENDING, DURABILITY_CHOSEN
+    extra = tuple(option for option in settings.extra if option.name not in hidden)
     return msgspec.structs.replace(settings, extra=extra)
 
 

@@ -219,8 +219,8 @@ class TableKind(ABC):
         """Return the queue of the due index and the time for a record's next work, if any."""
         return None
 
-    def schedule_checks(self, key: bytes, stored: bytes) -> None:
-        """Add rows for work that follows a write once, and that leaves no trace in the record."""
+    def schedule_checks(self, key: bytes, held: bytes | None, stored: bytes) -> None:
+        """Update the rows that ``due_at`` does not describe, when a record replaces ``held``."""
 
     def is_deleted(self, record: bytes) -> bool:
         """Return whether a record is a tombstone that can be removed regardless of its age.

@@ -54,7 +54,7 @@ from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
 # Flags that mark a write as not being a delete, even though the write also has the ``TOMBSTONE``
-# flag. Such writes carry ``TOMBSTONE`` so that older nodes, which do not support them, refuse them.
+# flag.
 NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD
 # A put that calls a function on the Raft leader is counted as a delete if the function's name has
 # this suffix.

@@ -86,8 +86,13 @@ class SharedState:
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers(env)
         # A disk counts as new until it has had a complete replica of some partition.
-        has_new_disk = not any(store.get(KEY_COMPLETE) or b"")
-        self.confirmation = Confirmation(env, self.timers, ring, me, has_new_disk)
+        self.has_new_disk = not any(store.get(KEY_COMPLETE) or b"")
+        self.confirmation = Confirmation(env, self.timers, ring, me, self.has_new_disk)
+        # Compatibility with 0.8.0: whether all members have been upgraded from that release. Only
+        # ``tables/upgrade.py`` modifies it. It becomes False again after a rollback.
+        self.is_upgraded = True
+        # Compatibility with 0.8.0: the monotonic time at which this node saw the upgrade finish.
+        self.upgraded_at: int | None = None
         self.shared_limits = SharedLimits(env)
         self.queries = PeerQueries(env, self.timers, store.nonce)
         self.when_durable = DurabilityQueue(store)

@@ -33,8 +33,9 @@ from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.node import Node
 from kvorum.server.disk.ballast import release_for_start
 from kvorum.server.disk.damaged_files import MEMBERS_FILE, DamagedFiles
-from kvorum.server.disk.datadir import STORE_FOLDER, DataDamaged, cannot_use
+from kvorum.server.disk.datadir import DataDamaged, cannot_use
 from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.disk.folders import STORE_FOLDER
 from kvorum.server.environment import ServerEnvironment
 from kvorum.storage.damage_report import RepairStage
 from kvorum.storage.engine import RECOVERY_ADVICE, EngineDamaged, EngineFailed
@@ -95,6 +96,11 @@ class DamageRepair(Repair):
             )
         if self.state is RepairState.GIVEN_UP:
             raise damage
+
+    def stored_topology(self) -> Topology:
+        """Return the newest topology that can be read without an open store."""
+        with self._directory.store() as folder:
+            return self._newest_topology(folder)
 
     def _newest_topology(self, folder: DiskFolder) -> Topology:
         with suppress(FileNotFoundError, TopologyInvalid):

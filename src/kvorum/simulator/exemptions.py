@@ -70,10 +70,10 @@ class Exemption(Enum):
         "limitations.md#by-an-operators-action",
         "loses the writes within the replication lag",
     )
-    # A write that asked for one disk, on a member that the cluster has forgotten.
+    # A write whose own request asked for ``w=1``, on a member that the cluster has forgotten.
     FORGOTTEN_NODE = Limit(
         "operate/cluster.md#remove-dead-nodes-automatically",
-        "this loses writes that were only on that node's disk",
+        "A request that passes its own `w=1` accepts the loss of one node",
     )
     # A put with fewer than ``w`` acknowledgments, if every owner in its region has given one.
     TOO_FEW_OWNERS = Limit(
@@ -135,14 +135,16 @@ class Exemption(Enum):
 
     # The order and visibility of writes.
 
-    # Two writes of a last-write-wins key that are closer together than their nodes' clocks.
+    # Two writes of a last-write-wins key that are closer together than their nodes' clocks, unless
+    # the earlier write is firm (``Write.is_firm``) and the later write has read the owners.
     CLOCK_ORDER = Limit("concepts.md#clocks", "A write can lose to an earlier one")
     # A write with ``retry=True`` that a later write has not replaced.
     DUPLICATE_SIBLING = Limit(
         "reference/python.md#errors-and-retries",
         "It can appear as a sibling of a later write",
     )
-    # A read that fallback nodes, recovering owners or another region may have served.
+    # A read that misses a write which is not firm or was made in another region, or a read whose
+    # quorum is smaller than the default.
     STALE_READ = Limit(
         "limitations.md#consistency-and-availability",
         "a read can miss an acknowledged write",
@@ -189,6 +191,21 @@ class Exemption(Enum):
     EXPIRED_ATTEMPTS = Limit(
         "reference/python.md#errors-and-retries",
         "a write that needs three nodes can take 1.5 seconds",
+    )
+    # A slow put that looked for a node with enough owners before it used fallback nodes.
+    SEARCH_FOR_OWNERS = Limit(
+        "reference/failures.md#writes-without-enough-owners",
+        "it can delay a client's first write by about a second",
+    )
+    # A slow get that waited for a node with hints, which had just become unreachable.
+    SILENT_HOLDER = Limit(
+        "reference/failures.md#which-owners-a-read-needs",
+        "reads wait until it counts as down",
+    )
+    # A refused get whose client had a write of that key on the other side of a network partition.
+    OWN_HINTED_WRITE = Limit(
+        "reference/failures.md#writes-without-enough-owners",
+        "its reads of that key fail rather than miss the write",
     )
     # A slow put that waited for an earlier write of its client to the same key.
     QUEUED_WRITE = Limit(
@@ -258,7 +275,7 @@ class Exemption(Enum):
     UNNOTICED_DAMAGE = KnownFault(
         "an engine without page checksums can hide a row",
         "limitations.md#after-several-faults-at-once",
-        "Some damage is found late",
+        "some damage is found late",
     )
     # The hints for one owner, after a partition has moved.
     READDRESSED_HINTS = KnownFault(
@@ -272,12 +289,6 @@ class Exemption(Enum):
         "an interrupted DynamoDB call leaves records behind",
         "limitations.md#known-faults",
         "An interrupted DynamoDB call can leave a little unused data",
-    )
-    # An SDK's retry that a leader refuses as a possible duplicate, if the plan compacts logs early.
-    FORGOTTEN_PUT_IDS = KnownFault(
-        "a replica that restarts or catches up lacks the put ids of compacted entries",
-        "limitations.md#known-faults",
-        "An AWS SDK's retry can fail with status 500",
     )
     # Up to a quarter more records than two regions need, if both have written the same keys.
     RESENT_CONFLICTS = KnownFault(

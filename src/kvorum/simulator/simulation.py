@@ -180,7 +180,7 @@ class World:
                 self, lambda text: trace.remark(self.schedule.now, text)
             )
         self.clients: list[SimulatedClient] = []
-        self.liveness = LivenessChecker(self) if plan.prompt else None
+        self.liveness = LivenessChecker(self) if plan.prompt and not plan.transfers else None
         self.atomic = AtomicWorkload(self) if any(table.atomic for table in plan.tables) else None
         self.feeds = FeedsWorkload(self) if plan.feeds else None
         self.follow = FollowWorkload(self) if plan.followed else None

@@ -15,6 +15,7 @@ from kvorum.client.follow.requests import LEASE_KEY, Lease
 from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
 from kvorum.features.atomic.raft.append_entries import decode_rejection
+from kvorum.features.atomic.raft.saved_put_ids import decode_pairs
 from kvorum.model.cluster.member_status import MemberStatus, MemberStatusTable, is_newer_status
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.key_hashing import engine_key
@@ -39,6 +40,7 @@ from kvorum.wire.batch_client import (
     PAYLOAD_HEADER_BYTES,
     RANGE_CHUNK,
     RECORD_CATCHING_UP,
+    RECORD_INCOMPLETE,
     unpack_head,
     unpack_hint,
     unpack_op_header,
@@ -118,12 +120,16 @@ from kvorum.wire.messages.gossip import (
 )
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
 from kvorum.wire.messages.log_history import (
+    EntryQuery,
+    EntryResponse,
     HistoryOffer,
     HistoryOfferResponse,
     HistoryQuery,
     HistoryResponse,
+    SavedIdsQuery,
+    SavedIdsResponse,
 )
-from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
+from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse, Survivors
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
@@ -179,6 +185,8 @@ STATUS_NAMES: Final = (
     "record, catching up",
     "no record, catching up",
     "range chunk",
+    "retired status",
+    "no record, incomplete",
 )
 VALUE_CHARACTERS: Final = 24
 Host = Callable[[int], str]  # Maps a member id to the member's name.
@@ -419,6 +427,8 @@ class TraceFormatter:
                 lines.append(f"Response: {_slice_response(body, self.record)}")
             elif status == RECORD_CATCHING_UP:
                 lines.append(f"Response: {self.record(body)}, catching up")
+            elif status == RECORD_INCOMPLETE and body:
+                lines.append(f"Response: {self.record(body)}, incomplete")
             else:
                 lines.append(f"Response: {STATUS_NAMES[status]}")
         return lines
@@ -536,6 +546,8 @@ def _forgetting(message: Message, host: Host) -> str:
     if isinstance(message, ForgetResponse):
         agreement = "yes" if message.is_overdue else "yes, but my period is not over"
         return f"ForgetResponse: {message.objection or agreement}"
+    if isinstance(message, Survivors):
+        return f"Survivors: {', '.join(host(member) for member, _ in message.members)}"
     return ""
 
 
@@ -570,7 +582,13 @@ def _stored_changes(message: Message) -> str:
         return f"HistoryResponse: {content}"
     if isinstance(message, HistoryOfferResponse):
         return f"HistoryOfferResponse: {'needed' if message.is_needed else 'not needed'}"
-    return type(message).__name__ if isinstance(message, HistoryQuery | HistoryOffer) else ""
+    if isinstance(message, SavedIdsResponse):
+        content = "later" if message.ids is None else f"{len(decode_pairs(message.ids))} put ids"
+        return f"SavedIdsResponse: {content}"
+    is_named = isinstance(
+        message, HistoryQuery | HistoryOffer | SavedIdsQuery | EntryQuery | EntryResponse
+    )
+    return type(message).__name__ if is_named else ""
 
 
 def _space(message: Message) -> str:

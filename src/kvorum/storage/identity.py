@@ -25,6 +25,7 @@ The checkpoint is the msgpack encoding of ``Checkpoint`` in ``protocol/replicas/
 """
 
 from collections.abc import Callable
+from enum import StrEnum
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -33,7 +34,6 @@ import msgspec
 
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem
-from kvorum.storage.stored_keys import Layout
 from kvorum.storage.wal_replay import segment_number
 from kvorum.storage.wal_retention import Readers
 
@@ -41,14 +41,11 @@ IDENTITY_FILE: Final = "identity"
 CLEAN_STOP_FILE: Final = "clean-stop"
 CHECKPOINT_FILE: Final = "parting"
 MAGIC: Final = b"kvorum p"
-FORMAT: Final = 1
-# The format version of an identity file that names the storage engine. This format is needed for
-# every engine except the default one.
-FORMAT_WITH_ENGINE: Final = 2
-# The format version of a directory whose engine may have rows under table keys (``layout.py``).
-# Releases up to 0.5.0 would not see those rows, and refuse this format.
+FORMAT: Final = 1  # The format of the clean-stop marker, and of the oldest identity files.
+# The format of an identity file whose engine may have rows under table keys (``layout.py``).
 FORMAT_WITH_LAYOUT: Final = 3
-DEFAULT_ENGINE: Final = "lmdb"
+# The engine of an identity file that names none. It was the default up to 0.8.0.
+FIRST_ENGINE: Final = "lmdb"
 
 # The node generates a random value (nonce) each time it starts. The identity file keeps the nonces
 # of this many earlier starts.
@@ -57,7 +54,7 @@ EARLIER_NONCES_MAX: Final = 200
 IDENTITY_ADVICE: Final = (
     "The records are not affected. If other nodes have replicas, move the whole data directory "
     "away, and start the node with an empty one. Otherwise, restore only the identity file from a "
-    "copy of the directory of any age, or restore a backup with `kvorum restore`."
+    "copy of the directory that has the same engine, or restore a backup with `kvorum restore`."
 )
 # Up to this size, a CRC-32 tells one flipped bit from two or three with certainty.
 CORRECTABLE_BYTES_MAX: Final = 4096
@@ -76,6 +73,15 @@ class DirectoryDamaged(DirectoryRefused):
     """The files of the data directory do not fit together, or one of them is corrupt."""
 
 
+class Layout(StrEnum):
+    """The order in which an engine holds the records. A store opens only with ``TABLE``."""
+
+    TABLE = "table"  # Under their table keys (``layout.py``).
+    # Compatibility with data of 0.8.0: ``migrations/table_layout.py`` converts these two.
+    RING = "ring"  # Some or all records are under their engine keys.
+    UNDECIDED = "undecided"  # The same, in a store that had yet to learn its cluster's layout.
+
+
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     """The content of the identity file."""
 
@@ -91,16 +97,15 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     store: str
     start_count: int
     nonce: str
-    engine: str = DEFAULT_ENGINE  # The engine that stores this directory's records.
+    engine: str = FIRST_ENGINE  # The engine that stores this directory's records.
     # The random values (nonces) that identified the node's most recent earlier starts.
     earlier: tuple[str, ...] = ()
-    # The last WAL position of each of the last starts in ``earlier``. Earlier releases drop this
-    # field and the next, so there can be fewer positions than nonces.
+    # The last WAL position of each of the last starts in ``earlier``. Earlier releases did not
+    # store this field and the next, so there can be fewer positions than nonces.
     ends: tuple[int, ...] = ()
     # The inode number of the directory, or 0 if it is unknown. In a copy, it remains that of the
     # original until the copy has been accepted (``protocol/health/rollbacks.py``).
     folder_inode: int = 0
-    # The layout that the records have, or are being converted to.
     layout: Layout = Layout.RING
 
     @property
@@ -216,24 +221,6 @@ def check_owner(identity: Identity, cluster_id: bytes, member_id: int, name: str
         )
 
 
-def with_engine(identity: Identity, engine: str) -> Identity:
-    """Return the identity updated to name a different storage engine."""
-    changed = msgspec.structs.replace(identity, engine=engine)
-    return changed if identity.format == FORMAT_WITH_LAYOUT else with_oldest_format(changed)
-
-
-def with_layout(identity: Identity, layout: Layout) -> Identity:
-    """Return the identity with the layout that the records are to have."""
-    number = FORMAT_WITH_LAYOUT if layout is Layout.TABLE else identity.format
-    return msgspec.structs.replace(identity, format=number, layout=layout)
-
-
-def with_oldest_format(identity: Identity) -> Identity:
-    """Return the identity of a directory that has nothing of the table layout."""
-    number = FORMAT if identity.engine == DEFAULT_ENGINE else FORMAT_WITH_ENGINE
-    return msgspec.structs.replace(identity, format=number)
-
-
 def read_clean_stop(files: FileSystem, identity: Identity) -> CleanStop | None:
     """Return the marker of a clean shutdown, or None if there is no valid marker.
 
@@ -266,6 +253,15 @@ def consume_clean_stop(files: FileSystem) -> None:
 def write_identity(files: FileSystem, identity: Identity) -> None:
     """Write the identity file and sync it to disk."""
     files.replace(IDENTITY_FILE, _encode_file(identity))
+
+
+def replace_identity(files: FileSystem, identity: Identity) -> None:
+    """Write the identity file of a stopped store, whose last shutdown still counts as clean."""
+    marker = read_clean_stop(files, identity)
+    write_identity(files, identity)
+    if marker is not None:  # It contains the inode number of the file that was just replaced.
+        renewed = msgspec.structs.replace(marker, identity_inode=files.inode(IDENTITY_FILE))
+        files.replace(CLEAN_STOP_FILE, _encode_file(renewed))
 
 
 def write_clean_stop(

@@ -1,57 +1,32 @@
-"""Decides where in the engine each record is stored, and converts a store between two layouts.
+"""Decides where in the engine each record is stored.
 
-In the **ring layout**, a record is stored under its engine key, which begins with its position on
-the ring. The records of all tables are then interleaved, so a small table beside a large one
-occupies a page for each record. In the **table layout**, the key begins with the table instead
-(``stored_keys.py``). Nothing above this module sees such a key: checksums, the write-ahead log,
-Merkle leaves, messages, backups and cursors use engine keys in both layouts. Rows other than
-records are the same in both.
+A record's engine key begins with its position on the ring. Under such keys, the records of all
+tables would be interleaved, and a small table beside a large one would occupy a page for each
+record. The engine therefore holds a record under its *table key*, which begins with the table
+(``stored_keys.py``). Nothing above the storage layer sees such a key: checksums, the write-ahead
+log, Merkle leaves, messages, backups and cursors use engine keys. So does the engine of a volatile
+store, which has no pages.
 
-A store is in one of four states, and reads its records through that state's view
-(``layout_views.py``). A conversion can be reversed at any point::
-
-    RING --> TO_TABLE --> TABLE
-      ^        ^  |         |
-      |        |  v         |
-      +------ TO_RING <-----+
-
-**Conversion.** Each step moves some rows from the *source*, which is their place in the other
-layout, to the *target*, in one atomic commit. Flushes write to the target, and delete from the
-source in the same commit. Every record is thus in exactly one place, and there is no progress
-record that could be lost: a start looks at the engine to see which places have rows.
-
-**Threads.** Only the committing thread replaces the view, and it does so before the first commit
-that depends on the change. A read is repeated if the view has changed meanwhile, because rows may
-then have moved in the other direction, or into a table that the old view does not know.
+**Threads.** Records are read through a view (``layout_views.py``), which knows the tables. Only the
+committing thread replaces the view, and it does so before the first commit to a new table. A read
+is repeated if the view has changed meanwhile.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvorum.model.key_hashing import SECOND_HASH_OFFSET, is_in_record_space, table_id_of
+from kvorum.model.key_hashing import is_in_record_space, table_id_of
 from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
-from kvorum.storage.conversion_sweep import ConversionSweep
-from kvorum.storage.engine import SCAN_BYTES, Engine, EngineDamaged, Ranges, Rows, scan_each
+from kvorum.storage.engine import SCAN_BYTES, Engine, Ranges, Rows, scan_each
 from kvorum.storage.key_ranges import add_range
-from kvorum.storage.layout_views import (
-    ALL_TABLES,
-    Caller,
-    ConvertingView,
-    EngineScan,
-    LayoutState,
-    RingView,
-    TableView,
-    View,
-)
+from kvorum.storage.layout_views import ALL_TABLES, Caller, EngineScan, PlainView, TableView, View
 from kvorum.storage.leaf_tables import LeafTables
 from kvorum.storage.ring_windows import RingWindows
 from kvorum.storage.scan_window import Scan
 from kvorum.storage.stored_keys import after_prefix, only_table_between, table_key
-from kvorum.storage.table_discovery import find_tables, index_tables, is_intact
+from kvorum.storage.table_discovery import find_tables, index_tables
 
-STEP_BYTES: Final = 1 << 20  # The limit on the values that one step of a conversion moves.
 # Fewer adjacent rows are deleted one by one, because some engines keep a marker for each dropped
 # range, which slows down reads.
 DROPPED_ROWS_MIN: Final = 16
@@ -61,69 +36,33 @@ class RecordLayout:
     """An engine as an ordered map of engine keys. The methods mirror those of `Engine`."""
 
     def __init__(self, engine: Engine) -> None:
-        """The engine must have the ring layout, unless ``load`` is called."""
+        """Records have their engine keys, as in a volatile store, unless ``load`` is called."""
         self.engine = engine
-        self._view: View = RingView(engine)
-        self._other_rows = RingView(engine)  # Rows other than records never change their place.
+        self.is_by_table = False
+        self._view: View = PlainView(engine)
+        self._other_rows = PlainView(engine)  # Rows other than records never change their place.
         self._leaves = LeafTables()
         self._windows = RingWindows()
         # The ranges of engine keys in which scans skip a table, because the engine cannot read it.
         self._unreadable: dict[bytes, Ranges] = {}
-        self._sweep: ConversionSweep | None = None  # It exists from a conversion's first step on.
 
-    # The state.
-
-    @property
-    def state(self) -> LayoutState:
-        return self._view.state
+    # The tables.
 
     @property
     def tables(self) -> list[bytes]:
         """The sorted ids of the tables that may have rows under table keys."""
         return self._view.tables
 
-    @property
-    def is_by_table(self) -> bool:
-        """Whether new records get table keys."""
-        state = self._view.state
-        return state is LayoutState.TABLE or state is LayoutState.TO_TABLE
-
-    @property
-    def is_converting(self) -> bool:
-        return isinstance(self._view, ConvertingView)
-
-    def is_converted(self, is_by_table: bool) -> bool:
-        """Return whether all records are in the given layout."""
-        return self._view.state is (LayoutState.TABLE if is_by_table else LayoutState.RING)
-
-    def load(self, is_by_table: bool) -> str:
-        """Find out where the engine has records. Return the damage that was met, if any."""
+    def load(self) -> str:
+        """Find the tables of a durable store. Return the damage that was met, if any."""
         tables, damage = find_tables(self.engine)
         self._leaves = index_tables(self.engine, tables)
-        state = LayoutState.TO_TABLE if is_by_table else LayoutState.TO_RING
-        try:
-            if is_by_table and not self.engine.scan(SPACE_RECORDS, SPACE_HINTS, 1):
-                state = LayoutState.TABLE
-        except EngineDamaged as error:
-            damage = str(error)
-        self._publish(state, tables)
+        self.is_by_table = True
+        self._publish(tables)
         return damage
 
-    def _publish(self, state: LayoutState, tables: list[bytes]) -> None:
-        """Replace the view. A conversion to the ring layout ends with its last table.
-
-        No view is used twice, so that a read also notices a conversion that has been reversed.
-        """
-        ring = RingView(self.engine)
-        by_table = TableView(self.engine, tables, self._leaves, self._unreadable)
-        if state is LayoutState.TABLE:
-            self._view = by_table
-        elif state is LayoutState.TO_TABLE:
-            self._view = ConvertingView(state, ring, by_table)
-        elif tables:
-            self._view = ConvertingView(LayoutState.TO_RING, by_table, ring)
-        else:
-            self._view = ring
+    def _publish(self, tables: list[bytes]) -> None:
+        self._view = TableView(self.engine, tables, self._leaves, self._unreadable)
 
     # Reading single rows.
 
@@ -147,7 +86,7 @@ class RecordLayout:
         return view.get_may_wait(key)
 
     def read_ahead(self, keys: list[bytes]) -> None:
-        self.engine.read_ahead(keys if self.state is LayoutState.RING else self._places(keys))
+        self.engine.read_ahead(self._places(keys) if self.is_by_table else keys)
 
     def _places(self, keys: list[bytes]) -> list[bytes]:
         """Return, in order, all keys under which the engine may have some rows."""
@@ -173,9 +112,8 @@ class RecordLayout:
 
     def _scan(self, scan: EngineScan, runs: Ranges, table: bytes) -> Rows:
         lo, hi, view = runs[0][0], runs[-1][1], self._view
-        if view.state is LayoutState.RING or scan.limit <= 0 or not _may_have_records(lo, hi):
-            rows = scan.read(runs)
-            return rows if view is self._view else self._scan(scan, runs, table)
+        if not self.is_by_table or scan.limit <= 0 or not _may_have_records(lo, hi):
+            return scan.read(runs)
         if lo < SPACE_RECORDS or hi > SPACE_HINTS:
             parts = _by_key_space(runs)[:: -1 if scan.reverse else 1]
             scan_part = partial(self._scan_part, scan)
@@ -222,26 +160,22 @@ class RecordLayout:
         self._unreadable.clear()
         self._windows.discard()
 
-    # Commits. This section and the next are for the committing thread.
+    # Commits. This section is for the committing thread.
 
     def commit(self, deletes: list[bytes], puts: Rows) -> None:
         """Delete and store rows in one commit."""
-        view = self._view
-        if view.state is not LayoutState.RING:
+        if self.is_by_table:
             records = [row for row in puts if is_in_record_space(row[0])]
             deletes = self._places(deletes)
-            if isinstance(view, ConvertingView):
-                deletes += view.source.places([key for key, _ in records])
-            if self.is_by_table:
-                puts = [row for row in puts if not is_in_record_space(row[0])]
-                puts += self._under_table_keys(records)
+            puts = [row for row in puts if not is_in_record_space(row[0])]
+            puts += self._under_table_keys(records)
         self.engine.commit([], deletes, puts)
 
     def _under_table_keys(self, records: Rows) -> Rows:
         """Return records with their table keys, once reads know that they must look there."""
         view, tables = self._view, {table_id_of(key) for key, _ in records}
         if not tables.issubset(view.tables):
-            self._publish(view.state, sorted(tables.union(view.tables)))
+            self._publish(sorted(tables.union(view.tables)))
         self._leaves.add(records)
         rows = [(table_key(key), value) for key, value in records]
         rows.sort()
@@ -249,7 +183,7 @@ class RecordLayout:
 
     def stored_ranges(self, lo: bytes, hi: bytes) -> Ranges:
         """Return the ranges in which the engine may have the rows with ``lo <= key < hi``."""
-        if self.state is LayoutState.RING:
+        if not self.is_by_table:
             return [(lo, hi)]
         ranges: Ranges = []
         for part_lo, part_hi in _by_key_space([(lo, hi)]):
@@ -282,72 +216,7 @@ class RecordLayout:
         whole = [(prefix, after_prefix(prefix))]
         if table in view.tables and not self.engine.scan_for_commit(whole, 1, 0):
             self._leaves.remove(table)
-            self._publish(view.state, [other for other in view.tables if other != table])
-
-    # Conversion.
-
-    def convert(self, is_by_table: bool, limit: int) -> int:
-        """Move up to ``limit`` records to the given layout, and return their number.
-
-        A step may move nothing, so only ``is_converted`` tells when the conversion is complete. If
-        this raises `EngineFailed`, no record has moved.
-        """
-        if self.is_by_table != is_by_table:
-            self._sweep = None
-            self._publish(LayoutState.TO_TABLE if is_by_table else LayoutState.TO_RING, self.tables)
-        view, sweep = self._view, self._sweep
-        if not isinstance(view, ConvertingView):
-            return 0
-        if sweep is None:
-            sweep = self._sweep = ConversionSweep(self.engine.stats().records)
-        scan = EngineScan(self.engine, Caller.COMMITTING_THREAD, limit, STEP_BYTES)
-        rows = sweep.next_rows(view.source, scan)
-        if rows:
-            self._move(rows, view.source)
-            sweep.on_moved(rows)
-        elif sweep.is_finished and is_by_table:
-            self._publish(LayoutState.TABLE, view.tables)
-        elif sweep.is_finished:
-            self._publish(LayoutState.RING, [])
-            self._leaves = LeafTables()
-        return len(rows)
-
-    def converted_percent(self, is_by_table: bool) -> int:
-        """Return how much of the ring the conversion to the given layout has covered."""
-        if self.is_converted(is_by_table):
-            return 100
-        sweep = self._sweep
-        return 0 if sweep is None or self.is_by_table != is_by_table else sweep.percent
-
-    def _move(self, rows: Rows, source: View) -> None:
-        """Move rows with their checksums, so that a corrupt row stays corrupt."""
-        engine, is_by_table = self.engine, self.is_by_table
-        keys = source.places([key for key, _ in rows])
-        drops: Ranges = []
-        if engine.capabilities.checksummed and is_by_table:
-            # Elsewhere, the range up to a corrupt key could include rows that were not read.
-            drops, keys = [(keys[0], keys[-1] + b"\0")], []
-        for (key, value), place in zip(rows, keys, strict=False):
-            if not is_intact(key, value) and (
-                len(key) < SECOND_HASH_OFFSET or engine.get(place) != value
-            ):
-                raise EngineDamaged(f"the storage engine has altered the row {key[:33].hex()}")
-        keys.sort()
-        engine.commit(drops, keys, self._under_table_keys(rows) if is_by_table else rows)
-
-
-class ConversionStep:
-    """A call of `RecordLayout.convert`, which the event loop hands to the committing thread."""
-
-    def __init__(self, is_by_table: bool, limit: int, on_done: Callable[[], None]) -> None:
-        """The runtime calls ``on_done`` on the event loop, after it has filled in the result."""
-        self.is_by_table = is_by_table
-        self.limit = limit
-        self.on_done = on_done
-        self.is_started = False
-        self.moved = 0
-        self.cpu_us = 0  # It stays 0 if the runtime does not measure CPU time.
-        self.error = ""  # Why the step has failed, or empty if it has succeeded.
+            self._publish([other for other in view.tables if other != table])
 
 
 def _may_have_records(lo: bytes, hi: bytes) -> bool:

@@ -1,8 +1,7 @@
 """Reads the records of an engine under their engine keys, whichever keys it stores them under.
 
-There is a view for each layout, and a converting view that combines the two. A view is never
-modified, and knows nothing about other threads. ``layout.py`` replaces it when rows may appear in
-new places, and then repeats the reads that were under way.
+A view is never modified, and knows nothing about other threads. ``layout.py`` replaces it when rows
+may appear in a new table, and then repeats the reads that were under way.
 """
 
 from abc import ABC, abstractmethod
@@ -17,15 +16,6 @@ from kvorum.storage.leaf_tables import LeafTables
 from kvorum.storage.stored_keys import TABLE_PREFIX_BYTES, table_bound, table_key, with_engine_keys
 
 ALL_TABLES: Final = b""
-
-
-class LayoutState(Enum):
-    """Where the engine may have records, and where new ones go."""
-
-    RING = 1  # All records are under their engine keys.
-    TO_TABLE = 2  # Records may be under either key. New ones get table keys.
-    TABLE = 3  # All records are under their table keys.
-    TO_RING = 4  # Records may be under either key. New ones get engine keys.
 
 
 class Caller(Enum):
@@ -75,8 +65,7 @@ class EngineScan:
 class View(ABC):
     """The records of an engine. Arguments and results have engine keys in the record space."""
 
-    def __init__(self, state: LayoutState, tables: list[bytes]) -> None:
-        self.state = state
+    def __init__(self, tables: list[bytes]) -> None:
         self.tables = tables  # The sorted ids of the tables that may have rows under table keys.
 
     @abstractmethod
@@ -100,11 +89,11 @@ class View(ABC):
         """Return the ranges in which the engine may have the records with ``lo <= key < hi``."""
 
 
-class RingView(View):
-    """The rows that are stored under their engine keys."""
+class PlainView(View):
+    """The rows under their engine keys: all of a volatile store, and all but records otherwise."""
 
     def __init__(self, engine: Engine) -> None:
-        super().__init__(LayoutState.RING, [])
+        super().__init__([])
         self._engine = engine
 
     @override
@@ -139,7 +128,7 @@ class TableView(View):
         unreadable: dict[bytes, Ranges],
     ) -> None:
         """``unreadable`` has the ranges of engine keys in which scans skip each table."""
-        super().__init__(LayoutState.TABLE, tables)
+        super().__init__(tables)
         self._engine = engine
         self._leaves = leaves
         self._unreadable = unreadable
@@ -212,42 +201,3 @@ class TableView(View):
     def stored_ranges(self, lo: bytes, hi: bytes) -> Ranges:
         tables = self._leaves.tables_between(lo, hi, self.tables)
         return [(table_bound(table, lo), table_bound(table, hi)) for table in tables]
-
-
-class ConvertingView(View):
-    """The records of two views, while a conversion moves them from the source to the target.
-
-    Each read looks at the source before the target, so it cannot miss a row that moves meanwhile.
-    """
-
-    def __init__(self, state: LayoutState, source: View, target: View) -> None:
-        super().__init__(state, source.tables or target.tables)
-        self.source = source
-        self.target = target
-
-    @override
-    def get(self, key: bytes, in_thread: bool) -> bytes | None:
-        value = self.source.get(key, in_thread)
-        return self.target.get(key, in_thread) if value is None else value
-
-    @override
-    def get_may_wait(self, key: bytes) -> bool:
-        return self.source.get_may_wait(key) or self.target.get_may_wait(key)
-
-    @override
-    def scan(self, scan: EngineScan, runs: Ranges, table: bytes) -> Rows:
-        merged = dict(self.source.scan(scan, runs, table))
-        for key, value in self.target.scan(scan, runs, table):
-            # Two values of a key differ only while a memtable hides the key. The longer one is
-            # kept, so that a part which has reached the limit on bytes still reaches it.
-            if len(value) >= len(merged.get(key, b"")):
-                merged[key] = value
-        return scan.first_of(list(merged.items()))
-
-    @override
-    def places(self, keys: list[bytes]) -> list[bytes]:
-        return self.source.places(keys) + self.target.places(keys)
-
-    @override
-    def stored_ranges(self, lo: bytes, hi: bytes) -> Ranges:
-        return self.source.stored_ranges(lo, hi) + self.target.stored_ranges(lo, hi)

@@ -1,4 +1,4 @@
-"""Knows in which Merkle leaves each small table has rows, for stores with the table layout.
+"""Knows in which Merkle leaves each small table has rows.
 
 Reading a range in ring order takes a seek in each large table, but only in those small tables that
 have rows there. The index is not stored. A start reads the small tables (``table_discovery.py``),

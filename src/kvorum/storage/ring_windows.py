@@ -1,4 +1,4 @@
-"""Serves scans in ring order from a store with the table layout, by reading ahead.
+"""Serves scans in ring order from the records under table keys, by reading ahead.
 
 Such a scan must merge all tables, which takes a seek in each. Backups, anti-entropy and the scrub
 ask for a few dozen rows at a time, so they would spend most of their time on seeks. A scan that
@@ -35,7 +35,7 @@ SEQUENTIAL_READS: Final = 4
 # leaves would look sequential until the distance between rows has been measured.
 GAP_MAX: Final = RING >> 9
 
-# Like `View.scan`. Its result is kept, so it must lack no row that a conversion moves meanwhile.
+# Like `View.scan`.
 Merge = Callable[[EngineScan, Ranges, bytes], Rows]
 
 

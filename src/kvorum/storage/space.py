@@ -91,11 +91,6 @@ class SpaceMeter:
         self.reserve = 0  # It stays 0 for as long as nothing could be measured.
         self.compaction_reserve = 0  # Space for the engine's compactions, which is not room.
         self.has_shrunk_buffer = False
-        # The bytes that conversions have written to the engine, past the write buffer.
-        self.converted_bytes = 0
-        # The part of those bytes whose old rows no compaction is still expected to remove.
-        self.reclaimed_bytes = 0
-        self._converted_when_read = 0
         self._engine = EngineStats(0, 0, 0)
         self._used_before_flush = 0  # The size of the engine soon after the last flush.
         self._flushed_segments = -1  # Their number when ``_engine`` was read.
@@ -118,15 +113,10 @@ class SpaceMeter:
         log = self._buffer.log
         if log is None or not self.reserve:
             return False
-        change = self._buffer.bytes + self.converted_bytes - self._measured_bytes
+        change = self._buffer.bytes - self._measured_bytes
         return (
             log.number != self._measured_segment or not 0 <= change < self.reserve // STEP_DIVISOR
         )
-
-    @property
-    def awaits_compaction(self) -> bool:
-        """Whether a compaction is running, or will follow because a conversion has moved rows."""
-        return self._buffer.engine.is_compacting or self.converted_bytes > self.reclaimed_bytes
 
     @property
     def stores(self) -> int:
@@ -163,7 +153,7 @@ class SpaceMeter:
         buffer, log = self._buffer, self._buffer.log
         if log is None:
             return
-        self._measured_bytes = buffer.bytes + self.converted_bytes
+        self._measured_bytes = buffer.bytes
         self._measured_segment = log.number
         free = self._free_space()
         if free is None:
@@ -173,13 +163,7 @@ class SpaceMeter:
         # The statistics of some engines are expensive, so old ones may show that space is ample.
         # Their temporary files may be gone by now, and would then also count as free space.
         is_in_doubt = self.room - self._engine.temporary_bytes < self._ample_room
-        if (
-            level != SpaceLevel.AMPLE
-            or is_in_doubt
-            or flushed_segments != self._flushed_segments
-            or self.converted_bytes != self._converted_when_read
-        ):
-            self._converted_when_read = self.converted_bytes
+        if level != SpaceLevel.AMPLE or is_in_doubt or flushed_segments != self._flushed_segments:
             self._read_engine(self._share_of(free) + log.size_on_disk(), data_bytes)
             if flushed_segments != self._flushed_segments:
                 self._flushed_segments = flushed_segments

@@ -6,7 +6,6 @@
 The records of one table have the same order under both keys.
 """
 
-from enum import StrEnum
 from typing import Final
 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_BYTES, TABLE_ID_OFFSET
@@ -14,19 +13,6 @@ from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import Rows
 
 TABLE_PREFIX_BYTES: Final = 1 + TABLE_ID_BYTES  # The key space and the table id of a table key.
-
-
-class Layout(StrEnum):
-    """The order in which an engine holds the records. The values are stored and sent."""
-
-    RING = "ring"  # Under their engine keys, so that the records of all tables are interleaved.
-    TABLE = "table"  # Under their table keys, so that the records of each table are adjacent.
-    # Like ``RING``, in a new store that has yet to learn the layout of its cluster.
-    UNDECIDED = "undecided"
-
-
-# An existing cluster keeps its layout until an operator converts it, so that it can be rolled back.
-NEW_CLUSTER_LAYOUT: Final = Layout.TABLE
 
 
 def table_key(key: bytes) -> bytes:

@@ -8,7 +8,7 @@ from typing import Final
 from zlib import crc32
 
 from kvorum.model.key_hashing import position_prefix_16
-from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_BY_TABLE
+from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import LEAVES
 from kvorum.storage.engine import Engine, EngineDamaged, Rows
 from kvorum.storage.key_ranges import is_cut_short, size_of
@@ -50,6 +50,15 @@ def find_tables(engine: Engine) -> tuple[list[bytes], str]:
         except EngineDamaged as error:
             damage = str(error)
     return sorted(found), damage
+
+
+def ring_row_damage(engine: Engine) -> str:
+    """Return why the engine seems to have records that are not under table keys, or ``""``."""
+    try:
+        rows = engine.scan(SPACE_RECORDS, SPACE_HINTS, 1)
+    except EngineDamaged as error:
+        return str(error)
+    return f"the storage engine has the misplaced row {rows[0][0][:33].hex()}" if rows else ""
 
 
 def _next_table(engine: Engine, lo: bytes, hi: bytes, reverse: bool) -> bytes:

@@ -1,6 +1,6 @@
 """Finds the parts of a table, or of the hints, that a damaged engine cannot read.
 
-In the table layout, one block of a small table can cover much of the ring. Every scan in ring order
+One block of a small table can cover much of the ring. Every scan in ring order
 over that part then fails, although the other tables are intact. The verification of a damaged store
 therefore masks only the unreadable rows of that table (``protocol/health/store_check.py``).
 """
@@ -43,7 +43,7 @@ def _failing_ranges(scan: KeyScan) -> Ranges:
                     keys = scan(at, SPACE_HINTS, limit, False)
                     at = max(keys[-1], at) + b"\0" if keys else SPACE_HINTS
         if at < SPACE_HINTS:
-            end = _end_of_damage(scan, at)
+            end = end_of_damage(scan, at)
             ranges.append((at, end))
             at = end
     return ranges
@@ -71,7 +71,7 @@ def _bound(position: int) -> bytes:
     return SPACE_RECORDS + position.to_bytes(POSITION_BYTES, "big")
 
 
-def _end_of_damage(scan: KeyScan, start: bytes) -> bytes:
+def end_of_damage(scan: KeyScan, start: bytes) -> bytes:
     """Return a key soon after ``start`` from which on the scan succeeds again."""
 
     def is_readable(position: int) -> bool:

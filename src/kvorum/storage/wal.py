@@ -351,11 +351,6 @@ class WriteAheadLog:
         while self._names and self._names[0] < last:
             self._obsolete.append(self._names.pop(0))
 
-    @property
-    def has_obsolete_segments(self) -> bool:
-        """Whether a start could still replay entries whose flush has finished."""
-        return len(self._obsolete) > 0
-
     def size_on_disk(self) -> int:
         """Return the size of all segments, including those that are retained for backups."""
         size = self.retention.size

@@ -13,7 +13,7 @@ same durability and recovery behavior.
 
 **Dropped ranges.** A drop clears the range in the active memtable and masks it in the layers below.
 Within one layer, all drops therefore precede all records, and replay and flush apply them in that
-order. In the table layout (``layout.py``), a drop can be confined to the records of one table.
+order. A drop can also be confined to the records of one table.
 
 **Write order.** A frozen memtable may be flushed only when ``durable_position`` has reached its
 last entry, so the engine is never ahead of the synced WAL. Replay overwrites and never merges, so
@@ -57,8 +57,7 @@ from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.expected_rows import ExpectedRows
 from kvorum.storage.flipped_bit import NO_SINGLE_BIT, flipped_byte
 from kvorum.storage.key_ranges import add_range, has_key, has_range, parts_outside
-from kvorum.storage.layout import ConversionStep, RecordLayout
-from kvorum.storage.layout_views import LayoutState
+from kvorum.storage.layout import RecordLayout
 from kvorum.storage.prefetch import Prefetcher, Wait
 from kvorum.storage.scan_window import Scan
 from kvorum.storage.sorted_keys import SortedKeys
@@ -206,7 +205,6 @@ class WriteBuffer:
         "_scans_avoid_drops",
         "_trusted",
         "_unchecked_reads",
-        "conversion_step",
         "damage",
         "engine",
         "expected",
@@ -244,8 +242,6 @@ class WriteBuffer:
     ) -> None:
         self.engine = engine
         self.layout = RecordLayout(engine)  # Records are read and written only through this.
-        # The unfinished step of a conversion, which the runtime runs between two flushes.
-        self.conversion_step: ConversionStep | None = None
         self.log: WriteAheadLog | None = None
         self.freeze_bytes = freeze_bytes
         self.limit_bytes = limit_bytes
@@ -340,9 +336,8 @@ class WriteBuffer:
     def drop_table_range(self, table: bytes, lo: bytes, hi: bytes, records: int = 0) -> None:
         """Remove one table's records with ``lo <= key < hi``, using a single WAL entry.
 
-        The flush removes only rows under table keys. The engine must have no other rows of the
-        table in the range, and must get none from a conversion before the flush. The number of
-        ``records`` counts toward the memtable's size, because the flush must remove each.
+        The flush removes only rows under table keys, so the store must not be volatile. The number
+        of ``records`` counts toward the memtable's size, because the flush must remove each.
         """
         active = self._active
         active.bytes += records * DROPPED_RECORD_BYTES
@@ -350,12 +345,6 @@ class WriteBuffer:
         add_range(active.table_drops.setdefault(table, []), lo, hi)
         active.has_drops = True
         self._log_entry(DROP_TABLE_RANGE, table + lo, hi)
-
-    @property
-    def has_table_drops(self) -> bool:
-        """Whether a call of ``drop_table_range`` has yet to be flushed."""
-        frozen = self.frozen
-        return bool(self._active.table_drops) or (frozen is not None and bool(frozen.table_drops))
 
     def log_note(self, key: bytes, note: bytes) -> None:
         """Write a note to the WAL, as the delete of an unused key (see ``wal_records.py``)."""
@@ -378,6 +367,11 @@ class WriteBuffer:
             self.drop_table_range(key[:TABLE_ID_BYTES], key[TABLE_ID_BYTES:], value)
         else:
             self.drop_range(key, value)
+
+    def replayed_records(self) -> Rows:
+        """Return the records that the replayed entries have stored, in no particular order."""
+        entries = self._active.entries.items()
+        return [(key, entry) for key, entry in entries if entry and is_in_record_space(key)]
 
     def discard_replayed(self) -> None:
         self._active = Memtable()
@@ -718,12 +712,8 @@ class WriteBuffer:
         layout, active = self.layout, self._active
         assert self.frozen is None, "the range is masked before the first flush"
         layout.skip_unreadable(table, lo, hi)
-        # A drop also hides the rows of the memtable, and those that a conversion has not moved.
+        # A drop also hides the rows of the memtable.
         kept = {key: active.entries[key] for key in active.table_keys(table, lo, hi)}
-        at = lo
-        while layout.state is not LayoutState.TABLE and at < hi:
-            rows, at = self.scan_runs([(at, hi)], STRIDE_MAX, SCAN_BYTES, table)
-            kept.update([row for row in rows if table_id_of(row[0]) == table])
         self.drop_table_range(table, lo, hi)
         for key, entry in kept.items():
             if entry:

@@ -103,6 +103,10 @@ class SimulatedRuntime(BlockingRuntime):
         return self.cluster.now
 
     @override
+    def has_outlived_cluster(self) -> bool:
+        return self.cluster.is_over
+
+    @override
     def lease_now(self) -> int:
         return self.now()
 

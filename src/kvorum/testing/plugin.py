@@ -4,6 +4,7 @@ pytest loads it in every project that has kvorum installed, so it imports the re
 only when a test uses a fixture.
 """
 
+import sys
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,6 +17,11 @@ if TYPE_CHECKING:
     from kvorum.testing.processes import Processes
 
 LINES_SHOWN: Final = 40  # The number of most recent steps that the report of a failed test shows.
+STOPPED_ADVICE: Final = (
+    "These threads used a simulated cluster after its test had ended, so their remaining work was "
+    "not done. If a worker must serve several tests, start it as a daemon thread before the first "
+    "cluster."
+)
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -39,7 +45,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
-        "kvorum(nodes=3, engine='lmdb', regions=()): configure this test's simulated or real "
+        "kvorum(nodes=3, engine='rocksdb', regions=()): configure this test's simulated or real "
         "cluster; only a simulated cluster supports regions",
     )
 
@@ -85,8 +91,10 @@ def _options(request: pytest.FixtureRequest, *known: str) -> dict[str, Any]:
 
 @pytest.hookimpl(hookwrapper=True)  # pluggy before 1.2 supports only this style of wrapper.
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Add the simulated cluster's history to the report of a failed test."""
+    """Add the stopped threads to a report, and the cluster's history to that of a failed test."""
     report = (yield).get_result()
+    if threads := _take_stopped_threads():
+        report.kvorum_stopped_threads = threads  # In this way, they reach xdist's controller too.
     cluster = getattr(item, "funcargs", {}).get("kvorum_cluster")
     if report.failed and report.when == "call" and cluster is not None:
         seed = item.config.getoption("--kvorum-seed")
@@ -100,3 +108,20 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             text = "\n".join(cluster.steps.splitlines()[-LINES_SHOWN:])
             title += "; add --kvorum-trace to see the nodes' events"
         report.sections.append((title, text))
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    reports = (report for reports in terminalreporter.stats.values() for report in reports)
+    threads = [one for report in reports for one in getattr(report, "kvorum_stopped_threads", ())]
+    if threads := threads + _take_stopped_threads():
+        terminalreporter.section("threads that kvorum has stopped", yellow=True)
+        for line in (*sorted(threads), STOPPED_ADVICE):
+            terminalreporter.line(line)
+
+
+def _take_stopped_threads() -> list[str]:
+    if "kvorum.testing.leftover_threads" not in sys.modules:
+        return []  # No test has used a simulated cluster.
+    from kvorum.testing.leftover_threads import take_stopped_threads
+
+    return take_stopped_threads()

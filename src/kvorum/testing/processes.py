@@ -16,7 +16,7 @@ from kvorum.local.child_processes import LocalCluster, NodePorts, NodeProcess, f
 from kvorum.local.node_failure import NodeFailed
 from kvorum.model.cluster.topology import DEFAULT_N, ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
-from kvorum.server.disk.engine_registry import default_engine
+from kvorum.server.disk.engine_registry import development_engine
 
 ATTEMPTS: Final = 5
 NODES_VARIABLE: Final = "KVORUM_NODES"
@@ -46,10 +46,10 @@ def running(
     the corresponding port on each node, whose address is then, for example,
     ``processes["a"].admin``. ``secure`` is the file that enables TLS. ``prepare`` is called before
     the nodes start. Unless ``durability`` is given, the default table has the durability ``none``
-    with the memory engine, and ``one`` otherwise.
+    with the memory engine, and ``quorum`` otherwise.
     """
     if durability is None:
-        durability = Durability.NONE if engine == "memory" else Durability.ONE
+        durability = Durability.NONE if engine == "memory" else Durability.QUORUM
     with TemporaryDirectory(prefix="kvorum-test-") as temporary:
         for attempt in range(1, ATTEMPTS + 1):
             folder = Path(temporary, str(attempt))
@@ -116,7 +116,7 @@ class Processes:
     """
 
     def __init__(self, nodes: int = 3, *, engine: str = "") -> None:
-        self._running = running(LocalCluster, nodes, engine or default_engine(), http=True)
+        self._running = running(LocalCluster, nodes, engine or development_engine(), http=True)
         self._nodes_before: str | None = None
 
     def __enter__(self) -> Self:

@@ -24,11 +24,16 @@ from collections.abc import Callable
 # Import these functions by name, so that they keep working if a test patches the time module.
 from time import monotonic, sleep
 from types import FrameType
-from typing import Any, Final, Self
+from typing import Any, Final, NoReturn, Self
 
 from kvorum.errors import Refused
 from kvorum.simulator.runtime.scheduler import Schedule
-from kvorum.testing.leftover_threads import CLUSTER_ENDED, stopping_error
+from kvorum.testing.leftover_threads import (
+    CLUSTER_ENDED,
+    note_stopped_thread,
+    pool_threads_of,
+    stopping_error,
+)
 
 # The interval between checks of whether the other threads are asleep.
 SLEEP_POLL_SECONDS: Final = 0.00005
@@ -103,6 +108,12 @@ class ThreadScheduler:
         self.is_over = False
         # The threads that the test has left running. They are stopped when they use the cluster.
         self._leftovers: set[threading.Thread] = set()
+        # The daemon threads that are older than the cluster, and the pools of their event loops.
+        # They may serve later tests too, and they cannot keep the process from exiting.
+        self._survivors: set[threading.Thread] = set()
+        # The threads that need no further line in pytest's summary if they are stopped.
+        self._noted: set[threading.Thread] = set()
+        self._test = ""  # The test of pytest that has ended the cluster, if any.
 
     def watch_new_threads(self) -> None:
         self._bystanders = set(threading.enumerate()) - {threading.current_thread()}
@@ -121,8 +132,12 @@ class ThreadScheduler:
     def end(self) -> None:
         """Stop the threads that wait for the cluster, and return when they have ended or sleep."""
         threading.setprofile(self._profiler)
+        self._test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" (")[0]
+        self._noted.add(threading.current_thread())  # Only its tasks are cancelled.
         with self._guard:
-            self._leftovers = self._other_threads()
+            daemons = {thread for thread in self._bystanders if thread.daemon}
+            self._survivors = daemons.union(*map(pool_threads_of, daemons))
+            self._leftovers = self._other_threads() - self._survivors
             self.is_over = True
             # Later waits do not count, because a thread that is not stopped may sleep in a loop.
             interrupted = set(self._waiting.values())
@@ -135,19 +150,25 @@ class ThreadScheduler:
             self._wait(are_all_released)
 
     def _other_threads(self) -> set[threading.Thread]:
-        """Return the other threads that the test has started, or that wait for the cluster.
-
-        A daemon thread that is older than the cluster is left out. It may serve later tests too,
-        and it cannot keep the process from exiting.
-        """
+        """Return the other threads that the test has started, or that wait for the cluster."""
         started = set(threading.enumerate()) - self._bystanders
-        waiting = {thread for thread in list(self._waiting) if not thread.daemon}
-        return (started | waiting) - {threading.current_thread()}
+        return (started | set(self._waiting)) - {threading.current_thread()}
+
+    def is_survivor(self) -> bool:
+        """Return whether the current thread may serve later tests, after the cluster has ended."""
+        return threading.current_thread() in self._survivors
+
+    def stop_caller(self) -> NoReturn:
+        """Stop the current asyncio task, or else the current thread."""
+        if (thread := threading.current_thread()) not in self._noted:
+            self._noted.add(thread)
+            note_stopped_thread(self._test)
+        raise stopping_error()
 
     def stop_if_left_over(self) -> None:
         """Stop the current thread or task if its thread has outlived the cluster."""
         if self.is_over and threading.current_thread() in self._leftovers:
-            raise stopping_error()
+            self.stop_caller()
 
     def _on_first_call(self, frame: FrameType, event: str, argument: object) -> None:
         sys.setprofile(self._profiler)

@@ -43,7 +43,8 @@ def run_trigger(
     ``table`` comes from the blocking client, and its codec decodes the values. For a DynamoDB
     table, pass ``client.table("dynamodb.NAME")``. ``function`` may be a coroutine function.
 
-    - ``until_idle``: return as soon as no change is left, which is what a test needs.
+    - ``until_idle``: return as soon as no change is left, which is what a test needs. If the
+      cluster is unavailable for three request timeouts, its error is raised.
     - ``batch``: call the function with lists of up to ``batch_size`` changes.
     - ``format``: with ``"lambda"``, call ``function(event, context)`` as AWS Lambda does.
     - ``anew``: ignore the saved position, and start again as a new trigger would.
@@ -88,7 +89,8 @@ def run_trigger(
         )
     runtime, table_name, codec = parts_of(table)
     client: Client = runtime.client
-    pacing, start = Pacing(client, stop or threading.Event()), Start(anew, skip_existing)
+    pacing = Pacing(client, stop or threading.Event(), until_idle)
+    start = Start(anew, skip_existing)
     target: Target
     try:
         source = pacing.despite_outages(partial(source_for, client, table_name, name, codec, start))

@@ -183,7 +183,7 @@ def _measure_trigger(reader: LogReader, trigger: _Trigger, wall: int) -> Steps[L
 def _measure_feed(reader: LogReader, position: list[int], wall: int) -> Steps[LogReader]:
     if not position:
         return reader
-    answer = yield from run(make_changes_request(reader.table, position, 0))
+    answer = yield from run(make_changes_request(reader.table, position, 0, confirms_end=True))
     times = [time for _, _, time, *_ in answer.changes]
     # A page can be full of other tables' entries before it reaches the first change.
     lag_us = max(0, wall - min(times)) if times else None if answer.unread else 0

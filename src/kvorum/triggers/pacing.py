@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from threading import Event
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from kvorum.base.backoff import Backoff
 from kvorum.client.sync_client import Client
@@ -10,6 +10,9 @@ from kvorum.client.telemetry.untraced import untraced
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.triggers.log import logger
 
+# A trigger that runs only until it is idle gives up when an outage has lasted this many request
+# timeouts. That outlasts an election or the restart of a node.
+OUTAGE_TIMEOUTS_MAX: Final = 3
 T = TypeVar("T")
 
 
@@ -20,7 +23,8 @@ class Stopped(BaseException):
 class Pacing:
     """Pauses on the client's clock, which is virtual in a simulated cluster."""
 
-    def __init__(self, client: Client, stop: Event) -> None:
+    def __init__(self, client: Client, stop: Event, until_idle: bool = False) -> None:
+        self._until_idle = until_idle
         self._client = client
         self._stop = stop
         self._backoff = Backoff()
@@ -40,12 +44,18 @@ class Pacing:
         self.raise_if_stopped()
 
     def despite_outages(self, call: Callable[[], T]) -> T:
-        """Repeat a call to the cluster until it succeeds. Each outage is logged once."""
+        """Repeat a call to the cluster until it succeeds. Each outage is logged once.
+
+        With ``until_idle``, a lasting outage raises the call's error, so that a job does not hang.
+        """
+        give_up_at = self.now() + OUTAGE_TIMEOUTS_MAX * self._client.runtime.timeout_us
         while True:
             try:
                 with untraced():
                     result = call()
             except TRANSIENT_ERRORS as error:
+                if self._until_idle and self.now() >= give_up_at:
+                    raise
                 if not self._backoff.is_retrying:
                     logger.warning("the cluster is unavailable, so the trigger waits: %s", error)
                 self.pause(self._backoff.next_pause_us(error))

@@ -41,7 +41,7 @@ class Runner:
     def prepare(self) -> None:
         """Check the preconditions, and create the tables for the trigger's state.
 
-        This waits for the end of an outage, and raises ``Stopped`` if the trigger is stopped first.
+        This waits during an outage, and raises ``Stopped`` if the trigger is stopped first.
         """
         self._pacing.despite_outages(self._prepare)
 

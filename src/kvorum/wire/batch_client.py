@@ -29,7 +29,7 @@ does any I/O, so both the server and the simulator can drive them. Batch numbers
 they are compared by their difference.
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections import deque
 from struct import Struct
 from typing import Final
@@ -37,7 +37,8 @@ from typing import Final
 from librt.strings import BytesWriter, read_i32_le, write_i32_le, write_i64_le
 from mypy_extensions import i64, mypyc_attr
 
-from kvorum.base.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
+from kvorum.base.durations import HANDSHAKE_TIMEOUT, PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
+from kvorum.base.overrides import override
 from kvorum.model.binary import Unpack, u32, u64
 from kvorum.model.latency_estimator import TIMEOUT_MAX_US, IntervalMean, LatencyEstimator
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
@@ -94,6 +95,9 @@ NO_RECORD_CATCHING_UP: Final = 13
 # ``RangeChunkResponse`` with the differences. If there are none, the status is ``OK``.
 RANGE_CHUNK: Final = 14
 # Status 15 is retired, and its number must not be reused.
+# Like the two statuses of a receiver that is catching up, but this one may also lack writes that it
+# had synced, for example because its disk is new. The payload is the record, or empty.
+RECORD_INCOMPLETE: Final = 16
 
 # The states of a link, from worst to best. They are plain integers because every put and get
 # compares them, and mypyc inlines such constants.
@@ -186,14 +190,16 @@ def pack_append_entries(key: bytes, body: bytes, epoch: int) -> bytes:
     return _start_op(OP_APPEND_ENTRIES, key, len(body), epoch, 0).getvalue() + body
 
 
+# This is no ``ABC``, because compiled ones share a cache that makes ``isinstance`` confuse them.
 @mypyc_attr(allow_interpreted_subclasses=True)
-class ReplyHandler(ABC):
+class ReplyHandler:
     """Callbacks that receive the outcome of a batch operation. There is one object per request.
 
-    For each operation, exactly one of ``on_ok``, ``on_record``, ``on_catching_up``, ``on_refusal``,
-    ``on_later`` and ``on_lost`` is called. ``on_slow``, ``on_overdue`` and ``on_unresponsive`` may
-    be called earlier. If ``wants_disk`` is set, ``on_ok`` is followed by ``on_disk``, or by
-    ``on_lost`` if the connection closes before the sync ack arrives.
+    For each operation, exactly one of ``on_ok``, ``on_record``, ``on_catching_up``,
+    ``on_incomplete``, ``on_refusal``, ``on_later`` and ``on_lost`` is called. ``on_slow``,
+    ``on_overdue`` and ``on_unresponsive`` may be called earlier. If ``wants_disk`` is set,
+    ``on_ok`` is followed by ``on_disk``, or by ``on_lost`` if the connection closes before the sync
+    ack arrives.
     """
 
     __slots__ = ("wants_disk",)
@@ -224,6 +230,10 @@ class ReplyHandler(ABC):
         """
         self.on_refusal(peer, RECORD_CATCHING_UP, record)
 
+    def on_incomplete(self, peer: int, generation: int, record: bytes) -> None:
+        """Like ``on_catching_up``, for a peer that has not kept its data."""
+        self.on_catching_up(peer, generation, record)
+
     def on_later(self, peer: int) -> None:
         """Called when it is time to retry an operation that was postponed."""
         self.on_refusal(peer, LATER, b"")
@@ -245,6 +255,22 @@ class ReplyHandler(ABC):
 
     def on_lost(self, peer: int) -> None:
         """Called when the connection is lost, so no response or disk confirmation will arrive."""
+
+
+class _Unanswered(ReplyHandler):
+    """Waits for a peer without a request, so that the outcome does not matter."""
+
+    @override
+    def on_ok(self, peer: int) -> None:
+        return
+
+    @override
+    def on_record(self, peer: int, generation: int, record: bytes) -> None:
+        return
+
+    @override
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        return
 
 
 class Batch:
@@ -422,6 +448,15 @@ class Link:
         """Whether the peer is reachable and can be expected to respond promptly."""
         return self.state == RESPONSIVE or (self.on_demand and self.state == DISCONNECTED)
 
+    def is_long_down(self, now: int, started_at: int) -> bool:
+        """Return whether the peer has been down for longer than a reconnection takes.
+
+        ``started_at`` is the start of this node, which may never have been connected to the peer.
+        """
+        if self.down_since:
+            return not self.is_reachable and self.down_since < now - PEER_WAIT.us
+        return not self.is_reachable and started_at < now - HANDSHAKE_TIMEOUT.us
+
     @property
     def connected(self) -> bool:
         return self.state != DISCONNECTED
@@ -569,6 +604,11 @@ class Link:
         self._dirty.append(self)
         self._in_use[self.peer] = None
 
+    def reconnect(self, now: int) -> None:
+        """Have the driver try to reach an unreachable peer, as if a request waited for it."""
+        if not self.is_reachable and not self.waiters:
+            self.wait(_Unanswered(), now)
+
     def connect_on_demand(self, handler: ReplyHandler, now: int) -> bool:
         """``wait`` and return True if the connection is opened on demand and is not open yet."""
         if self.connected or not self.on_demand:
@@ -709,6 +749,8 @@ class Link:
                 self.to_retry.append(handler)
             elif status in (RECORD_CATCHING_UP, NO_RECORD_CATCHING_UP):
                 handler.on_catching_up(peer, generation, payload[position:end])
+            elif status == RECORD_INCOMPLETE:
+                handler.on_incomplete(peer, generation, payload[position:end])
             else:
                 self.has_newer_topology = self.has_newer_topology or status == OTHER_EPOCH
                 handler.on_refusal(peer, status, payload[position:end])

@@ -11,6 +11,10 @@ Both times are on the receiving node's steady clock, so wall clocks do not matte
 that clock from the handshake. The reading is old when it arrives, which makes deadlines early and
 never late. If the clocks drift apart, the node finds a put expired or dated in the future. Its
 refusal then carries a new reading.
+
+A short deadline makes an overloaded node discard most of its work. A put that never moves can
+therefore keep a long one, and carry the flag ``YIELDS``. After ``YIELD_AFTER_US``, it then expires
+only if it finds a value that was written after it was sent, and its client may write the key again.
 """
 
 from typing import Final
@@ -30,6 +34,8 @@ CLOCK_AGE_MAX_US: Final = 5_000
 # above, a node could start a put after its sender had moved the put to another node.
 DEADLINE_MARGIN_US: Final = 2 * (DRIFT_MAX_US + CLOCK_AGE_MAX_US)
 RESPONSE_TIME_MAX_US: Final = 100_000
+# This is also the clock skew up to which a put recognizes another client's later value.
+YIELD_AFTER_US: Final = 1_000_000
 EXPIRED_TEXT: Final = "the node could not start the put before its deadline; nothing was written"
 _READING_BYTES: Final = 9
 

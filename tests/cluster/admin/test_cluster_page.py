@@ -18,7 +18,7 @@ from kvorum.wire.messages import StatusAnswer
 from tests.support import command_line
 from tests.support.mentions import assert_mentions
 from tests.support.processes.browser import Browser, open_browser
-from tests.support.processes.cluster import RunningCluster, running_cluster, up
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster, up
 from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 
@@ -82,7 +82,7 @@ def wrapped_cells(browser: Browser) -> list[str]:
 
 
 def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
-    with running_cluster(engine="lmdb", admin=True) as cluster, open_browser(1280, 900) as browser:
+    with running_cluster(engine=ON_DISK, admin=True) as cluster, open_browser(1280, 900) as browser:
         with cluster.connect() as client:
             client.table("default").set_many({f"key {index}": b"book" for index in range(300)}, w=3)
         admin = open_page(browser, cluster)
@@ -131,7 +131,7 @@ def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
 
 
 def test_page_suggests_a_working_command_to_restart_a_dead_node() -> None:
-    with running_cluster(engine="lmdb", admin=True) as cluster, open_browser(1280, 900) as browser:
+    with running_cluster(engine=ON_DISK, admin=True) as cluster, open_browser(1280, 900) as browser:
         admin = open_page(browser, cluster)
         cluster.processes["c"].kill()
         browser.wait_for_text("#actions code", "kvorum serve --name c")

@@ -84,7 +84,7 @@ def test_node_that_refuses_writes_is_listed_before_the_nodes_that_it_affects(
     fake: FakeCluster, page: Browser
 ) -> None:
     nodes = {name: fake._node(name) | {"state": "has trouble"} for name in fake._names}
-    nodes["node-12"] |= {"state": "takes no writes", "writable": False}
+    nodes["node-12"] |= {"state": "takes no writes", "writable": False, "is_available": False}
     fake.overview_changes = {"nodes": nodes}
     page.wait_for_text("#actions", "node-12")
     assert "node-12" in page.texts("#actions h3")[0]
@@ -197,7 +197,7 @@ def test_dead_machine_is_one_finding_and_one_action(fake: FakeCluster) -> None:
         fail("node-1", *fake._names[8:])
         page.wait_for_text("#headline", "Machine m3 is unreachable. Node node-1 is unreachable.")
         fault = {"state": "has trouble", "faults": ["is cut off from m1 and m2"]}
-        apart = fault | {"is_cut_off": True, "is_isolated": True}
+        apart = fault | {"is_cut_off": True, "is_isolated": True, "is_available": False}
         nodes = {name: fake._node(name) for name in fake._names}
         nodes |= {name: nodes[name] | apart for name in fake._names[8:]}
         sentence = "m3 is cut off from m1 and m2"

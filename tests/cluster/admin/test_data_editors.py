@@ -1,104 +1,27 @@
 """The editors of the data page store what the operator entered, and change nothing else."""
 
 import json
-from itertools import count
 
 import pytest
-from selenium.webdriver.support.select import Select
 
-from kvorum import TEXT, Codec
-from kvorum.cli.data.dynamodb_tables import new_call_id
-from kvorum.client.dynamodb import DynamoRequest, body_of
-from tests.support import leaks
+from kvorum import JSON, TEXT, Codec
 from tests.support.fakes.dynamodb import table as dynamodb_table
 from tests.support.mentions import assert_mentions
-from tests.support.processes.browser import open_browser
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.data_page import shared_data_page
+from tests.support.processes.http import ask
 from tests.support.requirements import requires
 
 pytestmark = requires("chromium")
 
-NUMBERS = count()
 LARGE_ID = b"731004118220093441"
 EXACT = b"0.12345678901234567890"
 RAW_JSON = Codec(bytes, bytes, "application/json")
 
 
-class Page:
-    """The data page, and a client that sets up and reads the same records."""
-
-    def __init__(self, browser, admin, client):
-        self.browser, self.admin, self.client = browser, admin, client
-
-    def new_table(self, resolution, **settings):
-        name = f"table{next(NUMBERS)}"
-        return self.client.create_table(name, resolution=resolution, **settings).name
-
-    def open(self, table, label="Edit"):
-        """Open the editor of the key "k", and return its text, or None if it is refused."""
-        browser = self.browser
-        browser.get(f"http://{self.admin}/browse?table={table}&key=k")
-        browser.wait_until(lambda: "of" in browser.text("#keys-status") or self.is_empty, "no keys")
-        browser.wait_until(lambda: self.buttons(label), f"there is no button {label}")
-        self.buttons(label)[0].click()
-        browser.wait_until(lambda: browser.find_all(".editor") or self.error, "no editor is shown")
-        return None if self.error else self.text
-
-    @property
-    def text(self):
-        return self.browser.find(".editor textarea").get_property("value")
-
-    def buttons(self, label):
-        return self.browser.driver.find_elements("xpath", f"//button[text()='{label}']")
-
-    @property
-    def is_empty(self):
-        return "No key" in self.browser.text("#keys-status")
-
-    @property
-    def error(self):
-        return self.browser.text("#error")
-
-    def enter(self, text=None, ttl=None):
-        for selector, entered in ((".editor textarea", text), (".editor input", ttl)):
-            if entered is not None:
-                field = self.browser.find(selector)
-                self.browser.driver.execute_script(
-                    "arguments[0].value = arguments[1]", field, entered
-                )
-
-    def save(self, text=None, ttl=None, *, is_warned=False):
-        """Enter a text or a time to live, and press Save. Return the page's message."""
-        self.enter(text, ttl)
-        self.browser.find(".editor .main").click()
-        if is_warned:
-            assert "changed" in self.browser.answer_dialog("yes")
-        return self.message()
-
-    def message(self):
-        browser = self.browser
-        browser.wait_until(lambda: self.error or browser.text("#records-status"), "no message")
-        return self.error or browser.text("#records-status")
-
-    def choose_table(self, name):
-        Select(self.browser.find("#table")).select_by_value(name)
-
-    def dynamodb(self, operation, request):
-        answer = self.client.runtime.run(DynamoRequest(operation, request, new_call_id()))
-        return json.loads(body_of(answer, request["TableName"]))
-
-
 @pytest.fixture(scope="module")
 def page():
-    with (
-        running_cluster(nodes=1, partitions=4, admin=True) as cluster,
-        cluster.connect(timeout_seconds=60) as client,
-        open_browser(1280, 900) as browser,
-    ):
-        node = cluster.processes["a"]
-        leaks.spared.append(node)
-        yield Page(browser, node.admin, client)
-        leaks.spared.remove(node)
+    with shared_data_page() as page:
+        yield page
 
 
 @pytest.mark.parametrize(
@@ -218,9 +141,16 @@ def test_edit_of_a_dynamodb_item_writes_only_the_edited_attributes(page):
     assert "'at'" in page.save(text.replace("1.5", "2"))
     put({"old": {"N": "2"}})
     edited = text.replace("open", "paid").replace('"old"', '"new"')
-    assert "another client" in page.save(edited, is_warned=True)
+    page.enter(edited)
+    page.browser.find(".editor .main").click()
+    assert 'attribute "old"' in page.browser.answer_dialog("no")
     put({"old": {"N": "1"}, "concurrent": {"BOOL": True}})
-    assert_mentions(page.save(edited, is_warned=True), "Saved", '"1.5"', '"dynamodb.orders"')
+    for answer in ("no", "yes"):
+        assert "old" in stored()
+        page.browser.find(".editor .main").click()
+        assert "concurrent" in page.browser.answer_dialog("yes")
+        assert 'removes the attribute "old"' in page.browser.answer_dialog(answer)
+    assert_mentions(page.message(), "Saved", '"1.5"', '"dynamodb.orders"')
     assert stored() == json.loads(edited) | {"concurrent": {"BOOL": True}}
     assert "paid" in page.browser.text("#item-grid")
     page.open("dynamodb.orders")
@@ -274,7 +204,7 @@ def test_save_and_delete_warn_of_a_changed_value(page, resolution):
         write(666)
         browser.answer_dialog("yes")
     browser.answer_dialog("yes")
-    browser.wait_for_text("#records-status", f"Deleted {record}")
+    browser.wait_for_text("#notice", f"Deleted {record}")
     assert not table.get("k").values
 
 
@@ -360,3 +290,260 @@ def test_records_of_the_previous_table_or_key_do_not_stay_on_the_screen(page):
     page.buttons("k2")[0].click()
     browser.wait_until(lambda: page.error, "no error is shown")
     assert browser.find_all("#records *") == []
+
+
+def test_change_of_the_encoding_converts_the_text_or_is_refused(page):
+    table, binary = page.client.table(page.new_table("lww")), bytes.fromhex("00ff01fe0d0a81")
+    table.set("k", binary)
+    assert page.open(table.name) == "AP8B/g0KgQ=="
+    page.choose(".editor select", "text")
+    assert '"text"' in page.error
+    assert page.browser.find(".editor select").get_property("value") == "base64"
+    page.choose(".editor select", "hex")
+    assert (page.text, page.error) == (binary.hex(), "")
+    assert "hex" in page.save("00f")
+    assert page.save(binary.hex()).startswith("Nothing")
+    assert table.get("k").value == binary
+
+    page.open(table.name)
+    page.choose(".editor select", "hex")
+    page.enter("3132 3334")
+    page.choose(".editor select", "text")
+    assert page.text == "1234"
+    page.choose(".editor select", "hex")
+    assert page.text == "31323334"
+    page.save()
+    assert table.get("k").value == b"1234"
+
+
+def test_invalid_json_is_refused_with_its_place(page):
+    table = page.client.table(page.new_table("lww"), values=JSON)
+    table.set("k", {"id": 7, "plan": "free"})
+    page.open(table.name)
+    for text, line, column in (
+        ("[1,\n 2,]", 2, 4),
+        ('{"id": 07}', 1, 9),
+        ('{"id": 7} {}', 1, 11),
+        ('{"id": NaN}', 1, 8),
+        ("", 1, 1),
+        ('{"id": 7, "plan": "pro",}', 1, 25),
+    ):
+        assert f"line {line}, column {column}." in page.save(text)
+    assert page.browser.find(".editor textarea").get_property("selectionStart") == 24
+    assert table.get("k").value == {"id": 7, "plan": "free"}
+    page.save('{"id": 7, "plan": "pro"}')
+    assert table.get("k").value == {"id": 7, "plan": "pro"}
+
+
+def test_json_without_a_content_type_is_broken_only_after_a_question(page):
+    table = page.client.table(page.new_table("lww"))
+    table.set("k", b'{"id":7}')
+    page.open(table.name)
+    page.enter('{"id": 7,}')
+    page.browser.find(".editor .main").click()
+    assert "not JSON" in page.browser.answer_dialog("no")
+    assert table.get("k").value == b'{"id":7}'
+    page.browser.find(".editor .main").click()
+    page.browser.answer_dialog("yes")
+    page.message()
+    assert table.get("k").value == b'{"id": 7,}'
+
+
+@pytest.mark.parametrize("space", [b"", b" "])
+def test_json_on_one_line_is_edited_indented_and_keeps_its_form(page, space):
+    table = page.client.table(page.new_table("lww"))
+    value = rb'{"z":_"open, \u00e9",_"1":_[%b,_{}]}'.replace(b"_", space) % EXACT
+    table.set("k", value)
+    text = page.open(table.name)
+    assert text.encode() == b'{\n  "z": "open, \\u00e9",\n  "1": [\n    %b,\n    {}\n  ]\n}' % EXACT
+    page.save(text.replace("open", "paid"))
+    assert table.get("k").value == value.replace(b"open", b"paid")
+
+
+def test_long_value_opens_at_its_beginning_in_a_high_editor(page):
+    table = page.client.table(page.new_table("lww"))
+    value = b"\xff" * 200_000
+    table.set("k", value)
+    text = page.open(table.name)
+    textarea = page.browser.find(".editor textarea")
+    assert [textarea.get_property(name) for name in ("selectionStart", "scrollTop")] == [0, 0]
+    assert textarea.size["height"] > page.browser.run("return innerHeight") / 2
+    page.save("AAAA" + text)
+    assert table.get("k").value == bytes(3) + value
+
+
+def test_lines_are_combined_with_their_repetitions_and_never_for_json(page):
+    table = page.client.table(page.new_table("siblings"))
+    for values, content_type in (((b"1", b"2"), "application/json"), ((b"[1]", b"[2]"), "")):
+        table.delete("k")
+        for value in values:
+            table.put("k", value, context=None, content_type=content_type)
+        page.open(table.name, "Merge")
+        assert page.buttons("Use value 2")
+        assert not page.buttons("Combine the lines of all values")
+
+    table.set("k", b"pen\nbook\npen\n")
+    table.put("k", b"book\nlamp\nlamp\n", context=None)
+    page.open(table.name, "Merge")
+    page.buttons("Combine the lines of all values")[0].click()
+    page.save()
+    assert table.get("k").values == (b"pen\nbook\npen\nlamp\nlamp\n",)
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_untouched_fields_keep_the_changes_of_another_client(page, resolution):
+    table, browser = page.client.table(page.new_table(resolution)), page.browser
+    table.set("k", b"first", ttl_seconds=600)
+    page.open(table.name)
+    table.touch("k", ttl_seconds=86_400)
+    expiry = table.get("k").expires_at
+    page.enter("mine")
+    browser.find(".editor .main").click()
+    browser.wait_for_text("dialog", "After saving")
+    assert browser.texts("dialog pre") == ["first", "mine"]
+    lifetimes = ("expires in 24 h", "expires in 23 h")
+    assert [note.startswith(lifetimes) for note in browser.texts("dialog .small")] == [True, True]
+    browser.answer_dialog("yes")
+    page.message()
+    assert (table.get("k").values, table.get("k").expires_at) == ((b"mine",), expiry)
+
+    page.open(table.name)
+    table.set("k", b"theirs", content_type="text/x-note")
+    page.save(ttl="", is_warned=True)
+    [stored] = table.get("k").siblings
+    assert (stored.value, stored.content_type, stored.expiry) == (b"theirs", "text/x-note", 0)
+
+
+def test_counter_is_not_changed_twice_after_a_lost_response(page):
+    name, browser = page.new_table("counter"), page.browser
+    counter = page.client.counters(name)["k"]
+    counter.add(7)
+    page.open(name)
+    page.fail_next_write(is_applied=True)
+    assert "may or may not" in page.save("107")
+    assert page.save(is_warned=True).startswith("Nothing")
+    assert counter.read() == 107
+
+    # The page cannot tell this from a write that has reached only replicas that it did not read.
+    page.open(name)
+    page.fail_next_write(is_applied=False)
+    assert "may or may not" in page.save("110")
+    browser.find(".editor .main").click()
+    assert "makes 110" in browser.answer_dialog("yes")
+    page.message()
+    assert counter.read() == 110
+
+
+def test_new_key_and_sort_key_are_read_in_the_key_encoding(page):
+    table, browser = page.client.table(page.new_table("lww")), page.browser
+    page.show(table.name)
+    page.choose("#encoding", "hex")
+    browser.find("#add").click()
+    assert browser.text("#new-key").count("in hex") == 2
+    browser.find("#new-key-name").send_keys("ff0\n")
+    browser.wait_for_text("#new-key #error", "hex")
+    browser.find("#new-key-name").send_keys("2\t00\n")
+    page.wait_for_editor()
+    page.save("book")
+    assert table.get(b"\xff\x02", sort_key=b"\0").value == b"book"
+    assert not table.get("ff02", sort_key="00").values
+    assert browser.texts("#keys button") == ["base64: /wI="]
+
+
+@pytest.mark.parametrize("resolution", ["lww", "set", "map"])
+def test_record_that_expires_during_an_edit_does_not_return(page, resolution):
+    name = page.new_table(resolution)
+    table = page.client.table(name)
+    writer_of(page, name, resolution)(111)
+    if resolution == "lww":
+        # The editor reads the short lifetime when it opens, however slow the machine is.
+        page.show(name, "k")
+        page.browser.run(
+            "const realFetch = fetch; window.fetch = async (...request) => {"
+            " window.fetch = realFetch; const record = await (await realFetch(...request)).json();"
+            " record.values[0].expiry_us = Date.now() * 1000; return Response.json(record); }"
+        )
+        page.buttons("Edit")[0].click()
+        page.wait_for_editor()
+    else:
+        page.open(name)
+    table.touch("k", ttl_seconds=1)
+    page.browser.wait_until(lambda: not table.get("k").values, "the record does not expire")
+    assert "expired" in page.save(page.text.replace("111", "333"))
+    assert not table.get("k").values
+
+
+def test_set_that_is_deleted_during_a_warning_does_not_return(page):
+    name, browser = page.new_table("set"), page.browser
+    tags = page.client.sets(name)["k"]
+    tags.add(1)
+    page.open(name)
+    tags.add(2)
+    page.enter("[1, 3]")
+    browser.find(".editor .main").click()
+    browser.wait_for_text("dialog", "After saving")
+    page.client.table(name).delete("k")
+    browser.answer_dialog("yes")
+    assert_mentions(page.message(), "not applied", "deleted")
+    assert tags.read() == set()
+
+
+def test_warning_names_the_field_that_both_clients_changed_and_shows_the_result(page):
+    name, browser = page.new_table("map"), page.browser
+    cart = page.client.maps(name)["k"]
+    cart.update({"book": 1, "pen": 1, "ink": 1})
+    page.open(name)
+    cart.update({"book": 2, "pen": 2})
+    page.enter('{"book": 3, "pen": 1}')
+    browser.find(".editor .main").click()
+    browser.wait_for_text("dialog", 'the field "book".')
+    shown = [json.loads(text) for text in browser.texts("dialog pre")]
+    assert shown == [{"book": 2, "pen": 2, "ink": 1}, {"book": 3, "pen": 2}]
+    browser.save_screenshot("changed-field")
+    browser.answer_dialog("yes")
+    page.message()
+    assert cart.read() == shown[1]
+
+
+def test_dynamodb_item_is_deleted_after_a_question_unless_it_has_changed(page):
+    browser, numbers = page.browser, ("2", "10")
+    page.dynamodb("CreateTable", dynamodb_table("visits", "user at:N"))
+
+    def put(number, **attributes):
+        item = {"user": {"S": "k"}, "at": {"N": number}, "tags": {"SS": ["b", "a"]}} | attributes
+        page.dynamodb("PutItem", {"TableName": "visits", "Item": item})
+
+    def stored():
+        items = page.dynamodb("Scan", {"TableName": "visits", "ConsistentRead": True})["Items"]
+        return tuple(item["at"]["N"] for item in items)
+
+    for number in numbers:
+        put(number)
+    page.show("dynamodb.visits", "k")
+    page.buttons("Delete…")[0].click()
+    assert_mentions(browser.answer_dialog("no"), "item", '"2"', '"dynamodb.visits"')
+    stale = {"table": "dynamodb.visits", "key": "k", "sort_key": "2"}
+    stale |= {
+        "context": ask(page.admin, "/api/records?table=dynamodb.visits&key=k").json()["records"][0][
+            "context"
+        ]
+    }
+    put("2", note={"S": "newer"})
+    refused = ask(
+        page.admin,
+        "/api/item/delete",
+        method="POST",
+        body=json.dumps(stale).encode(),
+        headers={"Content-Type": "application/json"},
+    )
+    assert (refused.json()["code"], stored()) == ("conflict", numbers)
+
+    page.buttons("Delete…")[0].click()
+    browser.answer_dialog("yes")
+    assert "newer" in browser.answer_dialog("yes")
+    assert page.message().startswith("Deleted")
+    assert (stored(), browser.text("#records-status")) == (("10",), "1 item")
+    page.buttons("Delete…")[0].click()
+    browser.answer_dialog("yes")
+    page.message()
+    assert (stored(), browser.texts("#keys button")) == ((), [])

@@ -83,16 +83,14 @@ def test_record_is_added_and_edited_without_losing_its_expiry(cluster: RunningCl
         browser.find(".editor textarea").send_keys("book")
         browser.find(".editor input").send_keys("3600")
         browser.find(".editor .main").click()
-        browser.wait_until(
-            lambda: browser.text("#records-status").startswith("Saved "), "not written"
-        )
+        browser.wait_until(lambda: browser.text("#notice").startswith("Saved "), "not written")
         browser.wait_until(lambda: "expires in" in browser.text("#records"), "no expiry is shown")
         found = table.get("new key", sort_key="first")
         assert list(found.values) == [b"book"]
         assert found.siblings[0].expiry
 
         open_editor(browser, "Edit")
-        browser.find(".editor textarea").send_keys(" and pen")
+        browser.find(".editor textarea").send_keys(Keys.END, " and pen")
         browser.find(".editor .main").click()
         browser.wait_until(lambda: browser.text("#records pre") == "book and pen", "not edited")
         found = table.get("new key", sort_key="first")
@@ -109,7 +107,7 @@ def test_siblings_are_merged_only_when_the_user_saves(
         table = first.table("default")
         table.put("cart of two", b"book", w=3)
         with cluster.connect("b") as second:
-            second.table("default").put("cart of two", b"pen", w=3)
+            second.table("default").put("cart of two", b"pen", context=None, w=3)
         open_key(browser, cluster, "cart of two")
         browser.wait_until(lambda: len(browser.find_all(".siblings pre")) == 2, "no siblings")
         assert {value.text for value in browser.find_all(".siblings pre")} == {"book", "pen"}
@@ -125,7 +123,7 @@ def test_siblings_are_merged_only_when_the_user_saves(
         browser.save_screenshot("siblings")
         assert browser.low_contrast_texts() == []
         press(browser, "Use value 1")
-        merged.send_keys(" and ink")
+        merged.send_keys(Keys.END, " and ink")
         press(browser, "Use value 2")
         browser.answer_dialog("no")
         assert merged.get_property("value").endswith(" and ink")
@@ -137,9 +135,7 @@ def test_siblings_are_merged_only_when_the_user_saves(
         open_editor(browser, "Merge")
         press(browser, "Combine the lines")
         press(browser, "Replace 2 siblings")
-        browser.wait_until(
-            lambda: browser.text("#records-status").startswith("Saved "), "not written"
-        )
+        browser.wait_until(lambda: browser.text("#notice").startswith("Saved "), "not written")
         browser.wait_until(
             lambda: len(browser.find_all(".siblings pre")) == 1, "the siblings are still shown"
         )
@@ -166,7 +162,7 @@ def test_write_with_unknown_outcome_is_not_reported_as_failed(cluster: RunningCl
             client.table("default").put("cart in doubt", b"book")
         open_key(browser, cluster, "cart in doubt")
         open_editor(browser, "Edit")
-        browser.find(".editor textarea").send_keys(" and pen")
+        browser.find(".editor textarea").send_keys(Keys.END, " and pen")
         for error, message in (
             (OutcomeUnknown("1 of w=2 nodes", b"id"), "may or may not"),
             (QuorumNotMet("1 of 2 owners is available"), "not applied: 1 of 2"),
@@ -195,9 +191,7 @@ def test_editing_a_map_in_the_page_keeps_concurrent_changes(
         area.send_keys('{"book": true, "ink": 4}')
         press(browser, "Save")
         assert "lamp" in browser.answer_dialog("yes")
-        browser.wait_until(
-            lambda: browser.text("#records-status").startswith("Saved "), "not written"
-        )
+        browser.wait_until(lambda: browser.text("#notice").startswith("Saved "), "not written")
         assert basket.read() == {"book": True, "ink": 4, "lamp": 3}
         browser.save_screenshot("map")
         assert browser.low_contrast_texts() == []

@@ -14,7 +14,7 @@ from botocore.config import Config
 
 from kvorum.api.dynamodb.tables.backfill import SMALL_TABLE_ITEMS
 from tests.support.fakes.dynamodb import defined, index, table
-from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
+from tests.support.processes.cluster import KVORUM, ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -56,7 +56,7 @@ def run(cluster: RunningCluster, *arguments: str) -> None:
 
 
 def test_backfill_that_a_request_finishes_is_logged() -> None:
-    with running_cluster(1, "lmdb", partitions=8, dynamodb=True) as cluster:
+    with running_cluster(1, ON_DISK, partitions=8, dynamodb=True) as cluster:
         client = client_of(cluster, "a")
         client.create_table(**table("items", "id"))
         wanted = {"Enabled": True, "AttributeName": "until"}
@@ -70,7 +70,7 @@ def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
         {"id": {"S": str(n)}, "n": {"N": str(n)}, "until": {"N": str(now + (-1, 9999)[n % 2])}}
         for n in range(2 * SMALL_TABLE_ITEMS)
     ]
-    with running_cluster(engine="lmdb", partitions=8, dynamodb=True) as cluster:
+    with running_cluster(engine=ON_DISK, partitions=8, dynamodb=True) as cluster:
         first, second = client_of(cluster, "a"), client_of(cluster, "b")
         first.create_table(**table("items", "id"))
         put_all(first, items)
@@ -118,7 +118,7 @@ def test_backup_made_during_transactions_has_whole_transactions_and_a_complete_i
     tmp_path: Path,
 ) -> None:
     items = [{"id": {"S": str(n)}, "n": {"N": str(1000 * n)}} for n in range(ACCOUNTS)]
-    with running_cluster(1, "lmdb", partitions=1024, dynamodb=True) as cluster:
+    with running_cluster(1, ON_DISK, partitions=1024, dynamodb=True) as cluster:
         client, stop = client_of(cluster, "a"), Event()
         indexes = [index("by-n", "n")]
         client.create_table(**table("items", "id", "n:N", GlobalSecondaryIndexes=indexes))
@@ -130,7 +130,7 @@ def test_backup_made_during_transactions_has_whole_transactions_and_a_complete_i
             finally:
                 stop.set()
             load.result()
-    with running_cluster(1, "lmdb", partitions=8, dynamodb=True) as cluster:
+    with running_cluster(1, ON_DISK, partitions=8, dynamodb=True) as cluster:
         run(cluster, "restore", str(tmp_path))
         client = client_of(cluster, "a")
         restored = scan_numbers(client, IndexName="by-n")

@@ -6,19 +6,25 @@
 import json
 import os
 import time
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import count
-from pathlib import Path
+from threading import Event
 
 import pytest
 
-from kvorum.cli.compare import items, remote_table
-from kvorum.cli.compare.remote_table import RemoteTable
+from kvorum.cli.compare import items
+from kvorum.cli.remote import table as remote_table
+from kvorum.cli.remote.endpoint import Endpoint
+from kvorum.cli.remote.table import RemoteTable
 from tests.cluster.dynamodb.test_incremental_import import node  # noqa: F401
 from tests.cluster.dynamodb.test_tools import api_at
 from tests.support.command_line import kvorum
 from tests.support.fakes.dynamodb import index, table
 from tests.support.mentions import assert_mentions
+from tests.support.migration.profiles import use_profiles
 from tests.support.processes.cluster import running_cluster
 
 ITEMS = int(os.environ.get("KVORUM_TEST_ITEMS", "1200"))
@@ -54,29 +60,23 @@ class Pair:
             assert not self.api.batch_write_item(RequestItems={name: puts})["UnprocessedItems"]
 
     def run(self, *options):
-        ends = f"--source {self.url} --source-profile a --target {self.url} --target-profile b"
-        defaults = f"--target-table {self.target} --wait 0 --rate 1000000"
+        ends = (
+            f"--source {self.url} --source-profile aws --target {self.url} --target-profile other"
+        )
+        defaults = f"--target-table {self.target} --wait 0 --share 100"
         return kvorum("dynamodb", "compare", self.source, *f"{ends} {defaults}".split(), *options)
 
     def compare(self, *options):
         """Return the findings and the summary, after checking the exit code."""
         result = self.run("--json", *options)
         *findings, summary = map(json.loads, result.out.splitlines())
-        assert result.code == (summary["outcome"] == "different")
+        assert result.code == (summary["outcome"] != "equal")
         return findings, summary
 
 
 @pytest.fixture
 def pair(node, tmp_path, monkeypatch):  # noqa: F811
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
-        monkeypatch.delenv(name)
-    keys = "aws_access_key_id = any\naws_secret_access_key = any\n"
-    profiles = {"a": keys, "b": keys, "empty": ""}
-    text = "".join(f"[profile {name}]\nregion = eu-west-1\n{it}" for name, it in profiles.items())
-    Path(tmp_path, "config").write_text(text)
-    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
-    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    use_profiles(tmp_path, monkeypatch)
     with closing(api_at(str(node.dynamodb).rpartition(":")[2])) as api:
         yield Pair(api)
 
@@ -173,6 +173,7 @@ def test_item_that_never_rests_differs_only_if_the_target_does_not_follow(
     write()
     before_each_read(monkeypatch, pair.source, write)
     assert pair.compare("--wait", str(wait))[1]["outcome"] == outcome
+    assert pair.run("--wait", str(wait), "--incomplete").code == (outcome == "different")
 
 
 def test_differences_are_reported_during_the_scan_up_to_the_limit(pair, monkeypatch):
@@ -180,28 +181,92 @@ def test_differences_are_reported_during_the_scan_up_to_the_limit(pair, monkeypa
     monkeypatch.setattr(remote_table, "SCAN_ITEMS_MAX", 10)
     pair.put(pair.source, *map(item, range(120)))
     findings, summary = pair.compare("--limit", "5")
-    assert (len(findings), summary["scanned"]["source"], summary["complete"]) == (5, 10, False)
+    # The pages grow, and have 1, 4 and 10 items.
+    assert (len(findings), summary["scanned"]["source"], summary["complete"]) == (5, 15, False)
     assert len(kinds(pair.compare("--limit", "0")[0])) == 120
     text = pair.run("--limit", "1").out
-    assert_mentions(text, "missing in the target", '"at"', "1 difference", "10 in the source")
+    assert_mentions(text, "missing in the target", '"at"', "1 difference", "15 in the source")
     assert "0 in the target" not in text
 
 
-def test_rate_limits_the_reads(pair):
+def test_comparison_takes_only_a_share_of_the_provisioned_read_units(pair):
     for name in (pair.source, pair.target):
-        pair.put(name, *map(item, range(30)))
+        pair.put(name, *(item(number, text={"S": "x" * 39_000}) for number in range(6)))
+    capacity = {"ProvisionedThroughput": {"ReadCapacityUnits": 200, "WriteCapacityUnits": 1}}
+    pair.api.update_table(
+        TableName=pair.source,
+        BillingMode="PROVISIONED",
+        GlobalSecondaryIndexUpdates=[{"Update": {"IndexName": "by-state"} | capacity}],
+        **capacity,
+    )
     began = time.monotonic()
-    assert "the tables are equal" in pair.run("--rate", "20").out
-    assert time.monotonic() - began >= (2 * 30 - 20) / 20
+    result = pair.run("--share", "25")
+    assert "the tables are equal" in result.out
+    # Each item is read twice for over 9 units. Only the last request is not waited for.
+    assert time.monotonic() - began >= (2 * 6 * 9 - 50) / 50
+    assert_mentions(result.err, "50 read units per second")
 
 
-def test_unprocessed_keys_are_read_again_and_are_not_missing(pair):
+def test_repair_makes_the_items_equal_beyond_the_limit(pair):
+    pair.put(pair.source, *map(item, range(130)))
+    pair.put(pair.target, item(1, n={"N": "2"}), item(2), item(-1))
+    result = pair.run("--repair", "--json")
+    summary = json.loads(result.out.splitlines()[-1])
+    assert (result.code, summary["outcome"], summary["repaired"]) == (0, "repaired", 130)
+    assert pair.compare()[1]["outcome"] == "equal"
+
+
+def test_one_side_can_use_the_credentials_of_the_environment(pair, monkeypatch):
+    ends = f"--source {pair.url} --target {pair.url} --target-table {pair.target}"
+    words = ["dynamodb", "compare", pair.source, *ends.split(), "--machine-credentials", "source"]
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-west-1")
+    assert_mentions(kvorum(*words, "--target-profile", "other").err, "no credentials")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "any")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "any")
+    assert kvorum(*words, "--target-profile", "other").code == 0
+    assert_mentions(kvorum(*words).err, "--target-profile")
+
+
+class InstanceRole(BaseHTTPRequestHandler):
+    """A metadata service with one role."""
+
+    def do_GET(self):
+        keys = {"AccessKeyId": "role", "SecretAccessKey": "any", "Token": "any", "Code": "Success"}
+        role = json.dumps(keys | {"Expiration": "2100-01-01T00:00:00Z"})
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write((role if self.path.endswith("/mover") else "mover").encode())
+
+    def do_PUT(self):
+        self.do_GET()
+
+
+def test_instance_role_is_used_only_for_the_side_that_asks_for_it(pair, monkeypatch):
+    with HTTPServer(("127.0.0.1", 0), InstanceRole) as service, ThreadPoolExecutor(1) as threads:
+        threads.submit(service.serve_forever, 0.02)
+        url = f"http://127.0.0.1:{service.server_port}"
+        monkeypatch.setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", url)
+        monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "false")
+        monkeypatch.setenv("AWS_METADATA_SERVICE_TIMEOUT", "100")
+        monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-west-1")
+        role = ("--source-profile", "", "--machine-credentials", "source")
+        try:
+            assert pair.run(*role).code == 0
+            assert_mentions(pair.run(*role, "--target-profile", "empty").err, "no credentials")
+        finally:
+            service.shutdown()
+
+
+def test_unprocessed_keys_are_read_again_and_are_not_missing(pair, monkeypatch):
     for name in (pair.source, pair.target):  # One response cannot hold more than 16 MB.
         for number in range(45):
             pair.put(name, item(number, text={"S": "x" * 400_000}))
     keys = [*map(key, range(45))]
     assert pair.api.batch_get_item(RequestItems={pair.target: {"Keys": keys}})["UnprocessedKeys"]
-    assert len(list(RemoteTable(pair.api, pair.target, 1000).get(keys))) == 45
+    keys = [one | {"id": {"B": b64encode(one["id"]["B"]).decode()}} for one in keys]
+    monkeypatch.setattr(remote_table._RequestSize, "items", lambda self, rate, limit: limit)
+    with closing(Endpoint("--target", pair.url, "aws", Event())) as endpoint:
+        assert len(list(RemoteTable(endpoint, pair.target, None).get(keys))) == 45
 
 
 @pytest.mark.parametrize(
@@ -227,6 +292,7 @@ def test_table_is_not_reported_as_equal_to_itself_at_another_url(pair):
     result = pair.run(*options)
     assert "equal" not in result.out
     assert_mentions(result.err, "same id", "--target")
+    assert pair.compare(*options, "--allow-same-id")[1]["outcome"] == "equal"
 
 
 def test_untrusted_certificate_is_reported_with_its_fix(pair, tmp_path):
@@ -239,5 +305,5 @@ def test_untrusted_certificate_is_reported_with_its_fix(pair, tmp_path):
 
 
 def test_missing_boto3_is_reported_with_its_extra(pair, monkeypatch):
-    monkeypatch.setattr("kvorum.cli.compare.command.find_spec", lambda name: None)
+    monkeypatch.setattr("kvorum.cli.remote.options.find_spec", lambda name: None)
     assert_mentions(pair.run().err, "boto3", "[compare]")

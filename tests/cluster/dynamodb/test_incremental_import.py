@@ -180,12 +180,56 @@ DATA, SUMMARY = "AWSDynamoDB/data/third-0.json.gz", "AWSDynamoDB/third/manifest-
         (period("short", 2, 3, itemCount=1), "manifest-summary.json"),
     ],
 )
-def test_unusable_export_changes_nothing_even_after_a_good_one(target, export, named):
+def test_newer_unusable_export_is_named_and_fails_the_import_after_the_chain(target, export, named):
     assert target.load(FULL, FIRST).code == 0
+    result = target.load(SECOND, export)
+    report = json.loads(result.out)
+    (left_out,) = report["exports_left_out"]
+    assert (result.code, report["outcome"], left_out["newer"]) == (1, "partial", True)
+    assert named in left_out["cause"]
     tags = target.tags()
+    assert tags["kvorum:imported-until"] == "2030-01-01T02:00:00Z"
     result = target.load(SECOND, export)
     assert (result.code, named in result.err) == (2, True), result.err
-    assert (target.states(), target.tags()) == (AFTER_FIRST, tags)
+    assert (target.states(), target.tags()) == (AFTER_SECOND, tags)
+
+
+@pytest.mark.parametrize(
+    "export",
+    [
+        {"AWSDynamoDB/0-failed/_started": b""},
+        period("0-late", 1.2, 1.8, [(key("b"), None, None)]),
+        period("0-dead-end", 1, 1.5, [(key("b"), None, None)]),
+        period("0-damaged", 0, 2) | {"AWSDynamoDB/data/0-damaged-0.json.gz": None},
+        full_export("0-older", [item("x", "older")], START - HOUR),
+    ],
+)
+def test_older_unusable_export_is_named_and_does_not_fail_the_import(target, export):
+    result = target.load(FULL, FIRST, SECOND, export)
+    (left_out,) = json.loads(result.out)["exports_left_out"]
+    assert (result.code, "/0-" in left_out["folder"], left_out["newer"]) == (0, True, False)
+    assert target.states() == AFTER_SECOND
+    assert target.load(FULL, FIRST, SECOND, export).code == 0
+
+
+def test_running_export_fails_the_import_of_a_full_export_even_with_incomplete(target):
+    result = target.load(FULL, {"AWSDynamoDB/d/_started": b""}, names=["exports", "--incomplete"])
+    assert (result.code, len(target.states())) == (1, 4)
+    assert "running" in result.out
+
+
+def test_from_start_applies_the_whole_chain_again(target):
+    again = ["exports", "--from-start"]
+    assert target.load(FULL, FIRST, SECOND).code == 0
+    target.api.delete_item(TableName=target.name, Key=key("d"))
+    assert json.loads(target.load(FULL, FIRST, SECOND, names=again).out)["written"] == 7
+    assert target.states() == AFTER_SECOND
+    # A shorter chain would keep the items of the later period.
+    assert_mentions(target.load(FULL, FIRST, names=again).err, "2030-01-01T02:00:00Z", "empty")
+    for name in AFTER_SECOND:
+        target.api.delete_item(TableName=target.name, Key=key(name))
+    assert (target.load(FULL, FIRST, names=again).code, target.states()) == (0, AFTER_FIRST)
+    assert (target.load(SECOND).code, target.states()) == (0, AFTER_SECOND)
 
 
 def test_gap_between_runs_is_refused_and_can_be_filled(target):
@@ -226,7 +270,7 @@ def test_interrupted_export_cannot_be_replaced_by_one_with_another_end(target, m
 
 
 def test_rejected_row_keeps_its_period_open_and_stops_the_later_ones(target):
-    invalid = period("a", 1, 2, [(key("x"), None, key("x") | {"state": {"N": "1"}})])
+    invalid = period("a", 1, 2, [(key("x"), None, key("x") | {"state": {"N": "one"}})])
     result = target.load(FULL, FIRST, invalid, THIRD)
     assert (result.code, json.loads(result.out)["imported_until"]) == (1, "2030-01-01T01:00:00Z")
     assert target.states() == AFTER_FIRST

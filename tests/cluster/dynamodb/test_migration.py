@@ -2,168 +2,173 @@
 
 import os
 import re
-import shutil
-import signal
+import shlex
 import subprocess
 import sys
 import textwrap
-import time
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import boto3
 import pytest
 
 from kvorum.cli.cluster.certificates import make_file
-from tests.support.migration.application import Application
-from tests.support.migration.aws import REGION, Aws
-from tests.support.processes.cluster import running_cluster
-from tests.support.processes.runbooks import BLOCK, steps_in
-from tests.support.requirements import requires
+from tests.support.migration.application import TABLES, TIMEOUT_SECONDS, Application
+from tests.support.migration.aws import Moto
+from tests.support.migration.profiles import REGION, use_profiles
+from tests.support.processes.cluster import ON_DISK, running_cluster
+from tests.support.processes.runbooks import commands_in, steps_in
 from tests.support.waiting import wait_until
 
-pytestmark = [requires("aws-cli"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 PAGE = "../dynamodb-migration.md"
-HANDLER = Path(__file__).parents[3] / "deploy" / "dynamodb" / "copy_changes.py"
-EQUAL = "the tables are equal"
-PATIENCE_SECONDS = 180
+TEXT = (Path(__file__).parents[3] / "docs" / "dynamodb-migration.md").read_text()
+READY = "ready for the cutover"
+# The command, with shorter waits. Together they still exceed the deadline of a node's writes.
+PROGRAM = """
+import sys
+from kvorum.cli.remote import errors
+errors.IN_DOUBT_SECONDS = 5
+from kvorum.cli import main
+from kvorum.cli.move import cutover, lease
+lease.LEASE_SECONDS, lease.SAVE_SECONDS, cutover.QUIET_SECONDS = 2, 0.5, 0.5
+sys.exit(main.run(sys.argv[1:]))
+"""
+
+
+class Command:
+    """A running command with its output."""
+
+    def __init__(self, words, log, environment):
+        self._log = log
+        with log.open("w") as file:
+            self.process = subprocess.Popen(
+                words, cwd=log.parent, env=environment, stdout=file, stderr=subprocess.STDOUT
+            )
+
+    @property
+    def output(self):
+        return self._log.read_text()
+
+    def wait_for(self, *texts):
+        def has_printed():
+            has_ended = self.process.poll() is not None
+            is_found = all(text in self.output for text in texts)
+            assert is_found or not has_ended, self.output
+            return is_found
+
+        wait_until(has_printed, f"the command has not printed {texts}", TIMEOUT_SECONDS)
+        return self
+
+    def wait_until_ready(self):
+        return self.wait_for(*(f"{name}: {READY}" for name in TABLES))
+
+    def expect_exit(self, code):
+        assert self.process.wait(TIMEOUT_SECONDS) == code, self.output
+        return self.output
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
 
 
 class Operator:
-    """Types the page's steps into one shell, with this test's addresses and secret."""
+    """Runs the page's commands, with this test's addresses and secret."""
 
     def __init__(self, folder, aws, cluster):
-        self.folder, self.aws, self.cluster = folder, aws, cluster
+        self.aws, self.cluster, self._folder = aws, cluster, folder
         self._url = f"https://{cluster.processes['a'].dynamodb}"
-        self._replacements = {
-            "https://dynamodb.eu-west-1.amazonaws.com": aws.url,
-            "https://10.0.0.1:8000": self._url,
-        }
-        shutil.copy(HANDLER, folder)
-        inherited = {name: value for name, value in os.environ.items() if name[:4] != "AWS_"}
-        folders = [aws.folder / "bin", Path(sys.executable).parent, os.environ["PATH"]]
-        own = {
-            "PATH": os.pathsep.join(map(str, folders)),
+        self._commands = []
+        self._environment = os.environ | {
             "KVORUM_NODES": ",".join(cluster.addresses),
             "KVORUM_SECURE": cluster.secure,
             "XDG_STATE_HOME": str(folder),
         }
-        self._shell = subprocess.Popen(
-            ["bash", "-e"],
-            cwd=folder,
-            env=inherited | aws.variables | own,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            process_group=0,
-        )
 
-    def follow(self, heading, *numbers):
-        """Run steps, of which every command must succeed, and return the output of the last."""
-        steps = steps_in(PAGE, heading)
-        for number in numbers or steps:
-            text = "".join(textwrap.dedent(block) for _, block in BLOCK.findall(steps[number]))
-            for shown, actual in self._replacements.items():
-                text = text.replace(shown, actual)
-            assert set(re.findall(r"https?://([^:/\s]+)", text)) <= {"127.0.0.1"}, text
-            output = self._type(text, self.folder / f"{heading} {number}.log")
-            if secret := re.search(r"kvorum://mover\.1:([^@]+)@", output):
-                self._replacements["r6ldofyq..."] = secret[1]
-        return output
+    def start(self, heading, step, position=0):
+        text = commands_in(steps_in(PAGE, heading)[step])[position]
+        text = text.replace("https://dynamodb.eu-west-1.amazonaws.com", self.aws.url)
+        text = text.replace("https://10.0.0.1:8000", self._url).replace(" /backup", " backup")
+        assert set(re.findall(r"https?://([^:/\s]+)", text)) <= {"127.0.0.1"}, text
+        program = shlex.join([sys.executable, "-c", PROGRAM])
+        words = ["sh", "-c", f"exec {program} {text.removeprefix('kvorum ')}"]
+        log = self._folder / f"{len(self._commands)}.log"
+        self._commands.append(Command(words, log, self._environment))
+        return self._commands[-1]
 
-    def _type(self, text, log):
-        self._shell.stdin.write(f"{{ :\n{text}\n}} > '{log}' 2>&1 < /dev/null\necho done\n")
-        self._shell.stdin.flush()
-        assert self._shell.stdout.readline() == "done\n", f"{text}\n{log.read_text()}"
-        return log.read_text()
+    def prepare(self, config):
+        self.start("Prepare", 1, 0).expect_exit(0)
+        output = self.start("Prepare", 1, 1).expect_exit(0)
+        self._secret = re.search(r"kvorum://mover\.1:([^@]+)@", output)[1]
+        profile = textwrap.dedent(re.search(r"```ini\n(.*?) *```", TEXT, re.DOTALL)[1])
+        profile = profile.replace("r6ldofyq...", self._secret)
+        with config.open("a") as file:
+            file.write(profile.replace("/path/to", str(self._folder)))
 
     def kvorum_client(self):
-        session = boto3.Session("mover.1", self._replacements["r6ldofyq..."], region_name=REGION)
-        ca = str(self.folder / "ca.pem")
+        session = boto3.Session("mover.1", self._secret, region_name=REGION)
+        ca = str(self._folder / "ca.pem")
         return closing(session.client("dynamodb", endpoint_url=self._url, verify=ca))
 
     def close(self):
-        with suppress(ProcessLookupError):
-            os.killpg(self._shell.pid, signal.SIGKILL)
-        self._shell.communicate()
+        for command in self._commands:
+            command.kill()
 
 
 @pytest.fixture
-def application():
-    return Application()
-
-
-@pytest.fixture
-def operator(tmp_path, application):
+def operator(tmp_path, monkeypatch):
+    config = use_profiles(tmp_path, monkeypatch)
     make_file(secure := str(tmp_path / "cluster.pem"))
     with (
-        Aws(tmp_path / "aws") as aws,
-        running_cluster(engine="lmdb", partitions=8, dynamodb=True, secure=secure) as cluster,
+        Moto() as aws,
+        running_cluster(engine=ON_DISK, partitions=4, dynamodb=True, secure=secure) as cluster,
         closing(Operator(tmp_path, aws, cluster)) as operator,
     ):
-        application.install(aws)
-        operator.follow("Prepare")
+        operator.prepare(config)
         yield operator
 
 
-def let_it_write(application):
-    wanted = application.writes + 10
-    wait_until(lambda: application.writes >= wanted, "the application is stuck", PATIENCE_SECONDS)
+def has_backup(client):
+    backups = client.describe_continuous_backups(TableName="orders")["ContinuousBackupsDescription"]
+    return backups["PointInTimeRecoveryDescription"]["PointInTimeRecoveryStatus"] == "ENABLED"
 
 
-def wait_until_caught_up(mapping):
-    wanted = mapping.idle_polls + 2
-    wait_until(lambda: mapping.idle_polls >= wanted, "the handler is behind", PATIENCE_SECONDS)
-
-
-def test_live_table_moves_to_a_secure_cluster_and_back_although_each_target_fails(
-    operator, application
-):
-    aws, cluster = operator.aws, operator.cluster
-    with aws.client("dynamodb") as amazon, operator.kvorum_client() as kvorum:
+def test_three_live_tables_move_in_and_back_although_the_command_and_a_node_are_killed(operator):
+    application, cluster = Application(), operator.cluster
+    with operator.aws.client() as amazon, operator.kvorum_client() as kvorum:
+        application.install(amazon)
         with application.running(amazon):
-            operator.follow("Copy", 1, 2)
-            assert "COMPLETED" in operator.follow("Copy", 3)
-            operator.follow("Copy", 4, 5, 6)
-            (mapping,) = aws.mappings.values()
-            let_it_write(application)
-            for name in cluster.processes:
-                cluster.kill(name)
-            wait_until(lambda: mapping.failures, "the handler has not failed", PATIENCE_SECONDS)
-            cluster.start_again(*cluster.processes)
-            wait_until_caught_up(mapping)
-            operator.follow("Copy", 7)
-        wait_until_caught_up(mapping)
-        assert "Disabled" in operator.follow("Cut over", 1, 2)
-        assert EQUAL in operator.follow("Cut over", 3)
+            operator.start("Copy", 1).wait_for("stock: co").kill()
+            move = operator.start("Copy", 1).wait_until_ready()
+            cluster.kill("a")
+            application.wait_for_writes()
+            cluster.start_again("a")
+            backup = operator.start("Cut over", 1)
+            wait_until(lambda: has_backup(kvorum), "there is no backup", TIMEOUT_SECONDS)
+        watch = operator.start("Cut over", 3).wait_for("cut over: start")
+        move.expect_exit(6)
+        backup.kill()
         application.check(kvorum)
-        operator.follow("Cut over", 4, 5, 6)
-        log = operator.folder / "Cut over 5.log"
         with application.running(kvorum):
-            wait_until(lambda: "active" in log.read_text(), "no trigger", PATIENCE_SECONDS)
-            let_it_write(application)
-            aws.stop()
-            try:
-                wait_until(lambda: "failed" in log.read_text(), "no failure", PATIENCE_SECONDS)
-                let_it_write(application)
-            finally:
-                aws.start()
-            let_it_write(application)
-        assert "dead letters: 0" in operator.follow("Go back to AWS", 1, 2)
-        assert EQUAL in operator.follow("Go back to AWS", 3)
+            application.wait_for_writes()
+            move = operator.start("Go back to AWS", 1).wait_until_ready()
+            watch.expect_exit(0)
+            move.kill()
+            cluster.kill("b")
+            application.wait_for_writes()
+        amazon_backup = {"PointInTimeRecoveryEnabled": True}
+        for name in TABLES:
+            amazon.update_continuous_backups(
+                TableName=name, PointInTimeRecoverySpecification=amazon_backup
+            )
+        watch = operator.start("Go back to AWS", 2).wait_for("cut over: start")
         application.check(amazon)
-        application.check(kvorum)
+        watch.process.terminate()
+        assert "ok:" in watch.expect_exit(0)
 
 
-def test_live_table_moves_by_incremental_exports(operator, application):
-    with operator.aws.client("dynamodb") as amazon, operator.kvorum_client() as kvorum:
-        with application.running(amazon):
-            operator.follow("Without Lambda", 1, 2)
-            let_it_write(application)
-            operator.follow("Without Lambda", 3, 4, 5)
-            let_it_write(application)
-        time.sleep(1)  # The last period ends at a whole second, which must follow the last write.
-        assert "all changes until" in operator.follow("Without Lambda", 3, 4, 5)
-        assert EQUAL in operator.follow("Cut over", 3)
-        application.check(kvorum)
+def test_page_is_short_and_a_move_needs_five_commands():
+    sections = [steps_in(PAGE, heading) for heading in ("Prepare", "Copy", "Cut over")]
+    assert sum(len(commands_in(step)) for steps in sections for step in steps.values()) <= 5
+    assert len(TEXT.split()) <= 1200

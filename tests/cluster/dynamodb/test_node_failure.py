@@ -10,7 +10,7 @@ from boto3.dynamodb.conditions import Key
 from botocore.config import Config
 
 from tests.support.fakes.dynamodb import table
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
 SHOPPERS = 4
@@ -99,7 +99,7 @@ def test_node_failure_causes_no_client_errors_and_no_missed_stream_records(
 ) -> None:
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
-    with running_cluster(engine="lmdb", partitions=8, dynamodb=True) as cluster:
+    with running_cluster(engine=ON_DISK, partitions=8, dynamodb=True) as cluster:
         orders = boto3.resource("dynamodb", **boto3_options(cluster, "a")).create_table(
             **table("orders", "shopper number:N", StreamSpecification=stream)
         )

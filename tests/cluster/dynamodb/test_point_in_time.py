@@ -23,7 +23,7 @@ from botocore.exceptions import ClientError
 
 from tests.support.command_line import kvorum
 from tests.support.fakes.dynamodb import index, table
-from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
+from tests.support.processes.cluster import KVORUM, ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
 RESTORES = int(os.environ.get("KVORUM_TEST_RESTORES", "8"))
@@ -158,7 +158,7 @@ def restorable_seconds(folder: Path, after: float) -> list[int]:
 
 @pytest.fixture
 def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningCluster]:
-    with running_cluster(engine="lmdb", partitions=16, dynamodb=True) as cluster:
+    with running_cluster(engine=ON_DISK, partitions=16, dynamodb=True) as cluster:
         monkeypatch.setenv("KVORUM_NODES", ",".join(cluster.addresses))
         yield cluster
 

@@ -9,7 +9,7 @@ import pytest
 import kvorum
 from tests.cluster.dynamodb.test_node_failure import boto3_options
 from tests.support.fakes.dynamodb import table
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.waiting import wait_until
 
 PARTITIONS = 128
@@ -26,7 +26,7 @@ def test_scan_skips_empty_partitions_and_sees_every_acknowledged_write(
 ) -> None:
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     with (
-        running_cluster(engine="lmdb", partitions=PARTITIONS, dynamodb=True) as cluster,
+        running_cluster(engine=ON_DISK, partitions=PARTITIONS, dynamodb=True) as cluster,
         ExitStack() as clients,
     ):
 

@@ -141,12 +141,38 @@ def test_import_updates_indexes_and_keeps_the_last_row_for_a_duplicate_key(api, 
     assert keys_by_state == [[], [], [("ann", "1")]]
 
 
+@pytest.mark.parametrize("state", [{"NULL": True}, {"S": ""}, {"N": "1"}, {"S": "x" * 3000}])
+def test_import_stores_an_item_that_is_older_than_an_index_without_an_entry(
+    api, terminal, tmp_path, state
+):
+    name, old = create(api), item("ann", 1) | {"state": state}
+    api.put_item(TableName=name, Item=item("ann", 1, "new"))
+    load(terminal, tmp_path, name, old, item("bob", 1, "new"))
+    assert api.get_item(TableName=name, Key={"user": old["user"], "at": old["at"]})["Item"] == old
+    assert in_state(api, name, "new") == [("bob", "1")]
+    assert api.scan(TableName=name, IndexName="by-state")["Count"] == 1
+    with pytest.raises(api.exceptions.ClientError, match="ValidationException"):
+        api.put_item(TableName=name, Item=old)
+    with pytest.raises(api.exceptions.ClientError, match="ValidationException"):
+        api.batch_write_item(RequestItems={name: [{"PutRequest": {"Item": old}}]})
+
+
+def test_import_names_an_unindexed_item_but_rejects_a_mistyped_cell(api, terminal, tmp_path):
+    name = create(api)
+    (tmp_path / "items.json").write_text(lines(item("ann", 1) | {"state": {"NULL": True}}))
+    assert terminal.run("import", "items.json", "-t", f"dynamodb.{name}", "--json") == 0
+    assert "'state'" in terminal.document()["doubts"][0]["cause"]
+    (tmp_path / "items.csv").write_text("user (S),at (N),state (BOOL)\nbob,1,true\n")
+    assert terminal.run("import", "items.csv", "-t", f"dynamodb.{name}") == 1
+    assert api.scan(TableName=name)["Count"] == 1
+
+
 def test_import_reports_invalid_items_and_writes_the_valid_ones(api, terminal, tmp_path):
     name = create(api)
     invalid = [
         {"user": {"S": "no sort key"}},
         item("ann", 2) | {"at": {"S": "text"}},
-        item("ann", 3) | {"state": {"N": "1"}},
+        item("ann", 3) | {"state": {"N": "one"}},
         item("ann", 4) | {"other": {"X": "1"}},
         item("ann", 5) | {"other": 5},
         item("ann", 6) | {"user": {"S": ""}},
@@ -409,7 +435,8 @@ def test_import_restore_and_admin_api_cover_a_vector_index(nodes, api, terminal,
         VectorIndexUpdates=[{"Create": definition}],
     )
     load(terminal, tmp_path, "docs", *(vectors.item(str(n), (n, 0), kind="x") for n in (3, 1, 2)))
-    (tmp_path / "bad.json").write_text(lines(vectors.item("bad", (1, 2, 3))))
+    attribute = definition["VectorAttribute"]["AttributeName"]
+    (tmp_path / "bad.json").write_text(lines({"id": "bad", attribute: [1, 2, 3]}))
     assert terminal.run("import", "bad.json", "-t", "dynamodb.docs") != 0
     assert "Expected: 2, Actual: 3" in terminal.stderr
     assert nearest("docs") == [("1", 1), ("2", 2)]

@@ -13,14 +13,14 @@ from tests.support import leaks
 from tests.support.command_line import kvorum
 from tests.support.fakes import vectors
 from tests.support.fakes.dynamodb import index, table
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.undo import Incident
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
 def node():
-    with running_cluster(1, "lmdb", partitions=4, dynamodb=True) as cluster:
+    with running_cluster(1, ON_DISK, partitions=4, dynamodb=True) as cluster:
         leaks.spared.append(cluster.processes["a"])
         yield cluster
         leaks.spared.remove(cluster.processes["a"])
@@ -97,7 +97,10 @@ def test_undo_of_a_transaction_reaches_the_index_and_the_stream(node, api, incid
 
     one_item = ("--key", "ann", "--sort-key", "1.50")
     assert incident.undo("dynamodb.carts", *one_item) == {"ann/1.5": "restored"}
-    assert incident.undo("dynamodb.carts", "--prefix", "an") == {
+    before = items(api, "carts")
+    assert incident.run("-t", "dynamodb.carts", "--yes").code == 1
+    assert items(api, "carts") == before
+    assert incident.undo("dynamodb.carts", "--prefix", "an", "--skip-conflicts") == {
         "ann/1.5": "already_reverted",
         "ann/2": "restored",
         "ann/3": "conflict",
@@ -150,7 +153,7 @@ def test_attribute_that_is_added_during_the_undo_survives(api, incident, monkeyp
         for at in (2, 3):
             api.put_item(TableName="raced", Item=item(at, "bad"))
     monkeypatch.setattr(ItemUndo, "write_request", race)
-    assert list(incident.undo("dynamodb.raced").values()) == ["conflict"] * 3
+    assert list(incident.undo("dynamodb.raced", "--skip-conflicts").values()) == ["conflict"] * 3
     assert api.scan(TableName="raced")["Items"] == newer
 
 
@@ -210,7 +213,7 @@ def test_item_that_has_its_damaged_contents_again_is_a_conflict(api, incident):
     }
     put = {"TableName": "accounts", "Item": item(4, "new")}
     api.transact_write_items(TransactItems=[{"ConditionCheck": check}, {"Put": put}])
-    outcomes = incident.undo("dynamodb.accounts")
+    outcomes = incident.undo("dynamodb.accounts", "--skip-conflicts")
     assert outcomes == {"ann/1": "conflict", "ann/2": "conflict", "ann/3": "restored"}
     lines = incident.history("-t", "dynamodb.accounts", "--key", "ann", "--sort-key", "1.0")
     states = [[each["item"]["state"]["S"] for each in line["contents"]] for line in lines]

@@ -13,7 +13,7 @@ from tests.compatibility.features import ANY_LOGIN
 from tests.support.fakes.dynamodb import refused, table
 from tests.support.fakes.vectors import NAME, found, item, search_request, vector_index
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +44,7 @@ def test_one_failed_node_does_not_change_the_result():
     def nearest(api):
         return found(api.search_vectors(**search_request((0, 0), 12)))
 
-    with running_cluster(3, "lmdb", partitions=8, dynamodb=True) as cluster:
+    with running_cluster(3, ON_DISK, partitions=8, dynamodb=True) as cluster:
         with api_of(cluster, "a") as a, api_of(cluster, "c") as c:
             a.create_table(**CREATION)
             # Many scores are equal, so the order of equal scores must not change either.

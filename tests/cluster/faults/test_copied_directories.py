@@ -17,6 +17,7 @@ import pytest
 from kvorum.client.sync_client import Client
 from kvorum.local.child_processes import free_ports
 from kvorum.model.cluster.topology import encode_topology
+from kvorum.server.disk.folders import engine_folder
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import RunningCluster
 
@@ -46,7 +47,7 @@ def add_siblings(cluster: RunningCluster, text: str) -> None:
     """Add a sibling to every key on all three replicas, through node a."""
     with Client(cluster.processes["a"].address, only_given=True) as client:
         for key in KEYS:
-            client.table("default").put(key, f"{key} {text}".encode(), w=3)
+            client.table("default").put(key, f"{key} {text}".encode(), context=None, w=3)
 
 
 def assert_siblings(cluster: RunningCluster, *texts: str) -> None:
@@ -70,7 +71,7 @@ def test_node_gets_a_new_identity_when_its_data_directory_is_restored_from_a_cop
     cluster.start_again("a")
     add_siblings(cluster, "two")
     assert node.stop() == 0
-    shutil.rmtree(node.data / "engine")
+    shutil.rmtree(engine_folder(node.data, cluster.engine))
     for file in (node.data / "store").iterdir():
         if not (tmp_path / "backup/store" / file.name).exists():
             file.unlink()

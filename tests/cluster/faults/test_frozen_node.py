@@ -11,14 +11,14 @@ from random import Random
 
 import pytest
 
-from tests.support.processes.cluster import shared_cluster
+from tests.support.processes.cluster import ON_DISK, shared_cluster
 
 KEYS = int(os.environ.get("KVORUM_IMPORTED_KEYS", "3000"))
 
 
 @pytest.fixture(scope="module")
 def nodes():
-    with shared_cluster("lmdb", http=True) as cluster:
+    with shared_cluster(ON_DISK, http=True) as cluster:
         with cluster.connect(timeout_seconds=60) as client:
             for resolution in ("siblings", "lww"):
                 client.create_table(resolution, resolution=resolution)

@@ -44,7 +44,7 @@ from tests.support.fakes.announcements import announce_all
 from tests.support.fakes.fake_node import FakeNode
 from tests.support.fakes.http_node import request
 from tests.support.fakes.recording import RecordingHandler
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.processes.raw_client import START, RawClient, client_hello, member_hello
 from tests.support.processes.resource_usage import resident_bytes
 from tests.support.waiting import Stopwatch
@@ -177,7 +177,7 @@ def expect_no_crash_or_leak(cluster: RunningCluster) -> Iterator[None]:
 
 
 def cluster_with_an_absent_member(**settings: int) -> Iterator[RunningCluster]:
-    with running_cluster(4, "lmdb", CONFIG | settings, http=True, admin=True) as cluster:
+    with running_cluster(4, ON_DISK, CONFIG | settings, http=True, admin=True) as cluster:
         cluster.processes[ABSENT].stop()
         with cluster.connect() as client:
             client.table("default").put_many(WARM.items())

@@ -23,7 +23,7 @@ import pytest
 
 from kvorum.model.quorum import DurabilityName
 from tests.support.processes.broken_node import break_nodes
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.processes.disks import Disk
 from tests.support.processes.writers import Writers
 from tests.support.requirements import requires
@@ -60,7 +60,7 @@ def cluster_with_disks(
                 disks.append(disk)
                 cluster.data_dir(name).symlink_to(mount_point)
 
-        with running_cluster(engine="lmdb", config=config, prepare=prepare) as cluster:
+        with running_cluster(engine=ON_DISK, config=config, prepare=prepare) as cluster:
             yield cluster, disks
 
 

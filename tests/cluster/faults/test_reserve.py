@@ -6,14 +6,14 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from kvorum.errors import Overloaded
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.processes.http import ask
 
 pytestmark = pytest.mark.long
 
 
 def test_all_apis_refuse_new_data_but_read_and_delete(monkeypatch, request):
-    with running_cluster(1, "lmdb", admin=True, http=True, dynamodb=True) as cluster:
+    with running_cluster(1, ON_DISK, admin=True, http=True, dynamodb=True) as cluster:
         node = cluster.processes["a"]
         sdk = boto3.Session("id", "key", region_name="local").resource(
             "dynamodb",

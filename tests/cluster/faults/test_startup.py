@@ -14,7 +14,7 @@ from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.quorum import Durability
 from tests.support.command_line import kvorum as typed
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.requirements import requires
 
 EXIT_BAD_SETTINGS = 2
@@ -56,7 +56,7 @@ def content_of(folder: Path) -> dict[str, bytes]:
 def used(tmp_path_factory: pytest.TempPathFactory) -> tuple[Topology, Path]:
     """Provide the topology and the data directory of a single node after a clean stop."""
     folder = tmp_path_factory.mktemp("used")
-    with running_cluster(nodes=1, engine="lmdb") as cluster:
+    with running_cluster(nodes=1, engine=ON_DISK) as cluster:
         with cluster.connect() as client:
             client.table("default").put("key", b"value")
         assert cluster.processes["a"].stop() == 0

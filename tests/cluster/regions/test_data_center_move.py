@@ -7,7 +7,7 @@ import kvorum
 from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import free_ports
 from kvorum.model.cluster.regions import primary_region_of
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
 INCREMENTS_PER_STEP = 20  # The number of successful increments to wait for between steps.
@@ -56,7 +56,7 @@ def primary_region(client: kvorum.Client) -> str:
 
 def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None:
     """Every increment is applied exactly once, and a change feed consumer misses none of them."""
-    with running_cluster(3, "lmdb", partitions=16) as cluster:
+    with running_cluster(3, ON_DISK, partitions=16) as cluster:
         with cluster.connect() as client:
             client.create_table("stock", resolution="atomic")
             client.table("stock").put("first", b"0")

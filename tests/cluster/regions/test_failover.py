@@ -22,7 +22,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import NodePorts, free_ports
 from tests.support.command_line import kvorum as typed
 from tests.support.fakes.dynamodb import index, table
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
 TIMEOUT_SECONDS = 120
@@ -127,7 +127,7 @@ def add_region(cluster: RunningCluster, writers: dict[str, Writer]) -> float:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag() -> None:
-    with running_cluster(3, "lmdb", partitions=16, dynamodb=True) as cluster:
+    with running_cluster(3, ON_DISK, partitions=16, dynamodb=True) as cluster:
         primary = dynamodb_at(cluster, "a")
         indexes = [index("by_group", "group"), index("by_owner", "owner")]
         primary.create_table(**table("items", "id", "group owner", GlobalSecondaryIndexes=indexes))

@@ -6,12 +6,12 @@ from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import NodePorts, free_ports
 from tests.support.command_line import CommandResult, kvorum
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.waiting import wait_until
 
 
 def test_old_primary_region_cannot_remove_the_new_one_after_a_failover() -> None:
-    with running_cluster(1, "lmdb", partitions=16) as cluster:
+    with running_cluster(1, ON_DISK, partitions=16) as cluster:
 
         def run_at(node: str, command: str) -> CommandResult:
             return kvorum(*command.split(), "--nodes", cluster.processes[node].address)

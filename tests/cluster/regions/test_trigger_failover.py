@@ -8,7 +8,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import free_ports
 from kvorum.triggers import run_trigger
 from tests.support.fakes.dynamodb import table
-from tests.support.processes.cluster import running_cluster
+from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.waiting import wait_until
 
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
@@ -27,7 +27,7 @@ def delivered(client: kvorum.Client, name: str, anew: bool = False) -> list[str]
 
 
 def test_stream_triggers_stop_after_a_failover_until_they_start_over() -> None:
-    with running_cluster(1, "lmdb", partitions=4) as cluster:
+    with running_cluster(1, ON_DISK, partitions=4) as cluster:
         with cluster.connect() as client:
             definition = table("items", "id:S", StreamSpecification=STREAM)
             assert client.runtime.run(DynamoRequest("CreateTable", definition)).status == 200

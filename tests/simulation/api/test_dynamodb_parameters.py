@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import checker_of
@@ -55,7 +56,10 @@ def run_exercise(name, before_request, dice=0):
     tables = tuple(TablePlan(table, 1, 1, Durability.ONE) for table in ("default", "dynamodb0"))
     work = (PlannedWork(0, 1, name, "dynamodb0", 0, dice),)
     with patch.dict(STEPS, {name: Step(run, ("dynamodb",), 1)}):
-        return run_program(Plan(1, 1, 1, 2, tables, clients=1, dynamodb=True, work=work)).failures
+        plan = Plan(1, 1, 1, 2, tables, clients=1, dynamodb=True, work=work)
+        # Other runs of the model have plain disks, and expect the refusal of encryption.
+        plan.config = NodeConfig(disk_encryption="external")
+        return run_program(plan).failures
 
 
 def run_all_exercises():

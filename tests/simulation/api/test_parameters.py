@@ -26,7 +26,6 @@ PYTHON_NOT_PASSED = {
         "Client.add_member, Client.change_member, Client.recover_topology, Client.clear_rollback, "
         "Client.spread_replicas"
     ),
-    "changes no result, which the simulator's workload --layouts checks": "Client.convert_layout",
     "is judged by the rights matrix, and by the simulator's checker of users": (
         "Client.users, Client.change_user"
     ),
@@ -41,7 +40,6 @@ PYTHON_NOT_PASSED = {
         "DeadLetters.register, DeadLetters.remove, DeadLetters.select, DeadLetters.set_streak, "
         "DeadLetters.streak"
     ),
-    "is only another way to call next() or close()": "ChangeFeed.send, ChangeFeed.throw",
     "sends no request": "verify_webhook",
 }
 RETRY = "decides only how long a write waits for a failed node, and either outcome is allowed"
@@ -62,7 +60,12 @@ COMMANDS_NOT_PASSED = {
     "needs an import that was interrupted": "kvorum import(--from-start)",
     "only opens an encrypted backup, as in the commands for backups": "kvorum undo(--key-file)",
 }
-COMMANDS_NOT_JUDGED = {RETRY: "*(--retry)"}
+COMMANDS_NOT_JUDGED = {
+    RETRY: "*(--retry)",
+    "matters only while owners are down, which test_unavailable_owners.py checks": (
+        "kvorum range(--sloppy)"
+    ),
+}
 # The other tours use the default codec of sets and maps.
 WITH_CODECS = {f"{one} of models": plan_tour(one, ["change"], encodings=GRANTS) for one in ELEMENTS}
 
@@ -91,6 +94,8 @@ def test_each_parameter_of_a_data_command_is_passed_and_judged(monkeypatch):
     plans = plans_by_step(NATIVE, COMMAND_KINDS)
     # One of any two nodes owns the key, so ``--strict`` keeps a fallback node from being read.
     for node in (0, 1):
-        plans[f"get without node {node}"] = plan_tour_in_partition("lww", ["get"], "isolate", node)
+        plans[f"get without node {node}"] = plan_tour_in_partition(
+            "lww", ["get"], "isolate", node, sloppy_reads=True
+        )
     runs = runs_of(plans, uses_commands=True)
     watcher.check_judged(COMMANDS_NOT_JUDGED, runs, watcher.check_passed(COMMANDS_NOT_PASSED, runs))

@@ -51,3 +51,7 @@ def test_model_imports_nothing_from_the_product():
                 source = ast.unparse(node)
                 assert "kvorum" not in source, file.name
                 assert "tests." not in source or f"from {model.__name__}." in source, file.name
+
+
+def test_update_repeats_after_a_conflict_that_overtakes_the_refusal_of_its_earlier_attempt():
+    assert not run_seed(7017).failures

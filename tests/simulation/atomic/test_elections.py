@@ -8,9 +8,11 @@ from kvorum import KvorumError
 from kvorum.base.config import NodeConfig
 from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.replicas.actions import LEAD
+from kvorum.simulator.checks.dynamodb.availability import owners_of
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import Plan
 from kvorum.testing import Cluster, cluster
+from tests.support.scripts import NAMES, Stage
 
 PARTITIONS = 128
 
@@ -32,6 +34,50 @@ def test_join_starts_few_elections_at_once(monkeypatch: pytest.MonkeyPatch) -> N
     assert 0 < max(bursts) <= 8
     # A move has three steps, and each may need one election.
     assert sum(bursts) <= 3 * len(world.ring.partitions_of(4))
+
+
+def cut_link_between_first_owners(stage: Stage) -> tuple[int, ...]:
+    """Break the link between the leader of the item ``k`` and the next owner. Return the owners."""
+    stage.play("cluster a b c d n=3 dynamodb=items", "item a k", "pass 3s")
+    owners = owners_of(stage.world, stage.dynamodb.storage, b"k")
+    stage.play(f"cut {NAMES[owners[0] - 1]} {NAMES[owners[1] - 1]}", "pass 20s")
+    return owners
+
+
+def slowest_put_us(stage: Stage, member: int) -> int:
+    durations = []
+    for _ in range(10):
+        began = stage.world.schedule.now
+        stage.dynamodb.put(member, "k")
+        durations.append(stage.world.schedule.now - began)
+        stage.play("pass 300ms")
+    return max(durations)
+
+
+def test_one_broken_link_delays_no_put_through_any_node() -> None:
+    stage = Stage()
+    cut_link_between_first_owners(stage)
+    assert max(slowest_put_us(stage, member) for member in stage.world.machines) < 100_000
+
+
+def test_owner_behind_a_broken_link_is_not_delayed_by_the_death_of_the_leader() -> None:
+    stage = Stage()
+    leader, cut_off, _ = cut_link_between_first_owners(stage)
+    slowest_put_us(stage, cut_off)
+    stage.play("pass 20s", f"kill {NAMES[leader - 1]}")
+    assert slowest_put_us(stage, cut_off) < 500_000
+
+
+def test_owner_behind_a_broken_link_finds_another_relay_without_backoff() -> None:
+    stage = Stage()
+    stage.play("cluster a b c d e n=5 dynamodb=items", "item a k", "pass 3s")
+    leader, cut_off, *others = owners_of(stage.world, stage.dynamodb.storage, b"k")
+    stage.play(f"cut {NAMES[leader - 1]} {NAMES[cut_off - 1]}", "pass 20s")
+    slowest_put_us(stage, cut_off)
+    for relay in others:
+        stage.play("pass 15s", f"kill {NAMES[relay - 1]}")
+        assert slowest_put_us(stage, cut_off) < 500_000
+        stage.play(f"start {NAMES[relay - 1]}")
 
 
 def test_elections_end_although_a_sync_takes_longer_than_their_shortest_timeout() -> None:

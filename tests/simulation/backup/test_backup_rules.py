@@ -9,6 +9,7 @@ from itertools import count, permutations
 import pytest
 
 from kvorum.backup.creation.catalog import Catalog
+from kvorum.backup.creation.snapshot_cut import POINT_TIMEOUT_US
 from kvorum.backup.creation.survey import Surveyor
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_backup import draw_backup
@@ -104,10 +105,11 @@ def write_only_in_raft_logs(scene):
     atomic.put(scene.world.add_client(True), "k1", b"sold")
     scene.wait(10, lambda: atomic.acknowledged)
     atomic.acknowledged[0].leader.kill()
-    # Delay the next election.
+    # Delay the next election until the snapshot has stopped waiting for the logs, which would
+    # otherwise supply the write.
     pairs = list(permutations(scene.owners, 2))
     scene.world.network.cut(pairs)
-    scene.world.schedule.after(5 * SECOND, scene.world.network.heal, pairs)
+    scene.world.schedule.after(POINT_TIMEOUT_US + 5 * SECOND, scene.world.network.heal, pairs)
     scene.world.schedule.run_until(scene.world.schedule.now + 1)
 
 

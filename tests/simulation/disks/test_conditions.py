@@ -4,13 +4,15 @@ Each scenario puts node b into its condition, once with all nodes up and once wh
 """
 
 from itertools import count
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
 from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
 from kvorum.api.admin.status.fault_tolerance import margin_of
-from kvorum.api.admin.status.node_states import available_members, readable_members
+from kvorum.api.admin.status.node_states import available_members
+from kvorum.api.admin.status.read_quorums import readers_of
 from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.features.atomic.feature import AtomicTables
@@ -155,7 +157,7 @@ class Lab:
         up = available_members(topology, statuses)
         unavailable = set().union(*unavailable_tables(topology, statuses, tables, up).values())
         outages = atomic_outages(topology, statuses, tables)
-        margin = margin_of(topology, tables, up, bool(outages), readable_members(statuses))
+        margin = margin_of(topology, tables, up, bool(outages), readers_of(topology, statuses))
         assert "atomic" in unavailable or not outages
         assert not (unavailable and "remain available" in margin.text)
         if getattr(statuses["b"], "restrictions", True):
@@ -263,6 +265,15 @@ def corrupt_record(lab):
     lab.lose_c()
 
 
+def take_over(lab):
+    """Make b compare all partitions, as in a failover, when none has a Raft log yet."""
+    atomic = lab.node.feature(AtomicTables)
+    lab.lose_c()
+    with mock.patch.object(type(atomic.groups), "has_log", return_value=False):
+        lab.b.process.run_turn(atomic._takeover.begin)
+    lab.sample()
+
+
 SCENARIOS = {
     Condition.FENCED: fence,
     Condition.STORAGE_FAULT: fail_writes,
@@ -273,6 +284,7 @@ SCENARIOS = {
     Condition.UNVERIFIED: await_verification,
     Condition.CATCHING_UP: lose_power,
     Condition.REFILLING: replace_disk,
+    Condition.MISSING_DATA: replace_disk,
     Condition.INCOMPLETE: replace_disk,
     Condition.NON_VOTING: replace_disk,
     Condition.LOST_RECORDS: make_record_unreadable,
@@ -284,6 +296,7 @@ SCENARIOS = {
     Condition.CLOCK_IN_DOUBT: Lab.restart,
     Condition.UNREADABLE_LOG: make_log_unreadable,
     Condition.NO_MAJORITY: isolate,
+    Condition.TAKING_OVER: take_over,
     Condition.CORRUPT_RECORD: corrupt_record,
 }
 

@@ -8,7 +8,7 @@ import pytest
 from kvorum.api.admin.status.node_states import faults_of
 from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND, lowered
-from kvorum.errors import ChangesLost, Conflict, KvorumError
+from kvorum.errors import ChangesLost, Conflict, KvorumError, QuorumNotMet
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft import cross_checks
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
@@ -21,12 +21,14 @@ from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.requests.local_get import local_get
 from kvorum.simulator.runtime import machine as machines
+from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.storage.wal_replay import segment_name, segment_number
 from kvorum.testing import Cluster
 from kvorum.wire.client_frames import LEADER_SCAN, get_frame
 from kvorum.wire.messages import DamageStatus
 from kvorum.wire.scan_result import decode_scan_result
 from tests.support.job_costs import count_costs
+from tests.unit.features.atomic.test_change_feed import compact
 
 
 class Damaged:
@@ -104,11 +106,9 @@ class Damaged:
 
 
 @pytest.fixture
-def lab(monkeypatch, request):
-    """Provide a cluster with the table layout, or with the one that the test passes indirectly."""
+def lab(monkeypatch):
     monkeypatch.setattr(machines, "SUMMARY_LOSS_PERIOD", 1_000)
     cluster = Cluster()
-    cluster._world.plan.table_layout = getattr(request, "param", "table") == "table"
     with cluster:
         yield Damaged(cluster)
 
@@ -226,6 +226,39 @@ def test_corrupt_log_entry_is_copied_again(lab, position):
     assert [change.value for change in changes] == [b"1", b"1000"]
 
 
+def make_entries_unreadable(lab, positions):
+    """Compact the log, and damage one of its entries on each node."""
+    compact(lab.cluster)
+    lab.flush()
+    keys = sorted(key for key in lab.machine("a").engine.records if key.startswith(SPACE_LOG))
+    for name, position in zip(lab.names, positions, strict=True):
+        lab.damage(name, keys[position], "unreadable")
+    for _ in range(20):  # A node restarts when it finds damage, and then must find it again.
+        for name, position in zip(lab.names, positions, strict=True):
+            if process := lab.machine(name).process:
+                process.defer(partial(process.store.get, keys[position]))
+        lab.cluster.sleep(0.1)
+    lab.cluster.sleep(3)
+
+
+@pytest.mark.parametrize("positions", [(1, 2), (2, 1)], ids=str)
+def test_two_nodes_with_different_unreadable_entries_refill_and_keep_all_changes(positions):
+    with Cluster(nodes=2) as cluster:
+        lab = Damaged(cluster)
+        make_entries_unreadable(lab, positions)
+        assert lab.refilled() == ["a", "b"]
+        changes = lab.accounts.changes("all", timeout_seconds=3)
+        assert [change.value for change in changes] == [b"1", b"1000"]
+
+
+def test_two_nodes_do_not_wait_for_an_entry_that_both_have_lost():
+    with Cluster(nodes=2) as cluster:
+        lab = Damaged(cluster)
+        make_entries_unreadable(lab, (2, 2))
+        assert lab.refilled() == ["a", "b"]
+        assert lab.accounts.get("k").value == b"1000"
+
+
 def test_consumer_gets_an_error_at_a_corrupt_change_that_no_replica_has():
     with Cluster(nodes=1) as cluster:
         lab = Damaged(cluster)
@@ -260,7 +293,6 @@ def test_old_row_does_not_revive_a_deleted_key(lab):
     assert not table.get("k", r=3)
 
 
-@pytest.mark.parametrize("lab", ["table", "ring"], indirect=True)
 def test_old_row_of_a_dropped_table_does_not_stay_in_damaged_files(lab):
     key = lab.key("accounts")
     lab.client.drop_table("accounts")
@@ -269,7 +301,7 @@ def test_old_row_of_a_dropped_table_does_not_stay_in_damaged_files(lab):
     assert key not in lab.machine("b").rows
     lab.cluster.kill("c")  # This postpones the refill.
     lab.damage("b", key, "old")
-    # In the table layout, only a start looks for the rows of a table that had none left.
+    # Only a start looks for the rows of a table that had none left.
     lab.machine("b").stop_clean()
     lab.cluster.start("b", at_once=True)
     lab.verify("b", key)
@@ -309,7 +341,9 @@ def test_log_that_has_lost_its_end_does_not_vote(lab):
     client = lab.cluster.client("c")
     with pytest.raises(KvorumError):
         client.table("accounts").get("k")
-    assert client.table("default").get("k").value == b"new"
+    with pytest.raises(QuorumNotMet):
+        client.table("default").get("k")
+    assert client.table("default").get("k", sloppy=True).value == b"new"
     status = client.status("a")
     assert [(one.name, one.stage) for one in status.damage] == [("a", "found")]
     assert status.unrepaired_nodes == 1
@@ -431,7 +465,7 @@ def test_set_aside_records_that_the_other_owners_have_do_not_delay_the_refill(la
     assert count_stored(lab, keys) == len(keys)
 
 
-def test_damaged_node_serves_all_tables_while_another_node_is_down(lab):
+def test_damaged_node_serves_writes_and_sloppy_reads_while_another_node_is_down(lab):
     other = "bc"[lab.leader == "b"]
     lab.client.table("default").set("hidden", b"value", w=3)
     lab.flush()
@@ -439,7 +473,9 @@ def test_damaged_node_serves_all_tables_while_another_node_is_down(lab):
     lab.damage("a", key := lab.key("default", b"hidden"))
     lab.verify("a", key)
     assert lab.refilled() == []
-    assert lab.client.table("default").get("hidden").value == b"value"
+    with pytest.raises(QuorumNotMet):  # The damage may have taken a write that only two nodes had.
+        lab.client.table("default").get("hidden")
+    assert lab.client.table("default").get("hidden", sloppy=True).value == b"value"
     lab.client.table("default").set("k", b"newer")
     assert lab.accounts.add("k").value == b"1001"
     lab.cluster.start(other)
@@ -504,16 +540,6 @@ def test_node_with_unusable_files_archives_them_if_an_owner_may_lack_writes(lab,
     lab.cluster.sleep(3)
     assert lab.refilled() == ["a"]
     assert "a: archives its files" in lab.cluster.trace
-
-
-def test_single_node_reports_damage_and_keeps_serving():
-    with Cluster(nodes=1) as cluster:
-        lab = Damaged(cluster)
-        lab.damage("a", lab.key("default"))
-        lab.client.table("default").get("k")
-        assert lab.refilled() == []
-        assert lab.accounts["k"] == b"1000"
-        assert lab.client.status("a").damage_found
 
 
 def test_scan_of_anti_entropy_finds_an_old_row_without_a_budget(lab, under_load):
@@ -694,3 +720,22 @@ def test_node_with_an_unreadable_hint_delivers_the_others_before_it_refills(monk
         cluster.sleep(10)
         assert counters.hints_handed == len(hints) - 1
         assert "a: sets its files aside" in cluster.trace
+
+
+def test_engine_with_checksums_is_not_sampled_and_proves_atomic_scans_by_hashing(monkeypatch):
+    capabilities = SimulatedEngine.capabilities._replace(checksummed=True)
+    monkeypatch.setattr(SimulatedEngine, "capabilities", capabilities)
+    checks, of_chunk = [], CrossChecks.of_chunk
+    monkeypatch.setattr(
+        CrossChecks, "of_chunk", lambda *scan: checks.append(of_chunk(*scan)) or checks[-1]
+    )
+    with Cluster() as cluster:
+        lab = Damaged(cluster)
+        checks.clear()
+        assert [record.value for record in lab.accounts.range("k")] == [b"1000"]
+        assert checks == [b""]
+        assert not any(lab.node(name).store.buffer.notes_reads for name in lab.names)
+        # A follower still confirms a result that does not match its Merkle leaf.
+        lab.damage(lab.leader, lab.key("accounts"), "old")
+        assert [record.value for record in lab.accounts.range("k")] == [b"1000"]
+        assert any(checks)

@@ -82,18 +82,21 @@ def count_toward_read_quorum(lab):
     lab.table.set("k", b"v", w=3)
     lab.cluster.kill("c")
     lab.forbid()
-    return any(not lab.table_of(one).get("k", r=2).may_miss_acknowledged for one in "ab")
+    results = [lab.table_of(one).get("k", r=2, sloppy=True) for one in "ab"]
+    return not all(result.may_miss_acknowledged for result in results)
 
 
 def write(lab, durability="none"):
     lab.forbid()
     tables = map(lab.table_of, "ab")
-    return succeeds(*(lambda t=t: t.put("k", b"v", w=3, durability=durability) for t in tables))
+    return succeeds(
+        *(lambda t=t: t.put("k", b"v", context=None, w=3, durability=durability) for t in tables)
+    )
 
 
 def hand_over(lab):
     lab.cluster.partition("b")
-    lab.table_of("b").put("k", b"v", w=1)
+    lab.table_of("b").put("k", b"v", context=None, w=1)
     lab.forbid()
     lab.cluster.heal(at_once=True)
     lab.cluster.sleep(8)
@@ -106,7 +109,8 @@ def vouch(lab):
     versions = (PROTOCOL_VERSION, PROTOCOL_VERSION)
     question = Hello(*versions, ROLE_DAMAGED, lab.node.ring.cluster_id, 1, lab.node.me)
     lab.node.refills.on_question(question)
-    lab.table.put("k", b"v", w=3, durability="all")  # It vouches only once it has synced.
+    # The node vouches only once it has synced.
+    lab.table.put("k", b"v", context=None, w=3, durability="all")
     return lab.node.refills.on_question(question).is_complete
 
 
@@ -175,7 +179,8 @@ ACTIONS = [
 ]
 
 
-@pytest.mark.parametrize("name", ACTIONS)
+# A status reports EXACT_READ, but reads ask ``has_kept_data``, from which that action is derived.
+@pytest.mark.parametrize("name", [name for name in ACTIONS if name != "EXACT_READ"])
 def test_condition_stops_its_action(name):
     for action, is_performed in ((0, True), (getattr(actions, name), False)):
         with Cluster() as cluster:

@@ -1,6 +1,5 @@
 """Small disks that fill up through their data keep a reserve, and no repair fills them."""
 
-import time
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -11,7 +10,6 @@ from kvorum.api.admin.status.rebalance_progress import moves_of
 from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import lowered
-from kvorum.cli.cluster import convert_layout
 from kvorum.errors import Overloaded
 from kvorum.protocol.disk.space import DiskSpace
 from kvorum.simulator.checks.disks.disk_space import FULL, PAUSED
@@ -19,8 +17,6 @@ from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_space import DISK_BYTES, RESERVE_BYTES, draw_space
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
-from kvorum.simulator.runtime.machine import ConversionPace
-from kvorum.storage import space as meters
 from kvorum.storage.space import SpaceMeter
 from kvorum.testing import Cluster, cluster
 from tests.support.command_line import connect_commands_to, kvorum
@@ -150,49 +146,10 @@ def test_small_update_is_refused_if_the_record_that_it_rewrites_does_not_fit():
         disk.capacity = DISK_BYTES * 2 // 3
         nodes.sleep(1)
         with pytest.raises(Overloaded, match="this size"):
-            table.put("cart", b"a sibling")
+            table.put("cart", b"a sibling", context=None)
         table.put("other", b"a value")
         table.delete("cart")
         assert not disk.has_run_out
-
-
-@pytest.mark.parametrize("compacts", [False, True])
-def test_conversion_on_a_nearly_full_disk_waits_only_if_it_needs_compactions(compacts, monkeypatch):
-    with Cluster(1) as nodes, nodes.client() as client:
-        connect_commands_to(nodes, monkeypatch)
-        machine = nodes._machine("a")
-        space = machine.process.node.space
-        space.meter._fixed_reserve = 0 if compacts else RESERVE_BYTES
-        monkeypatch.setattr(meters, "default_reserve", lambda *_: RESERVE_BYTES)
-        stats = machine.engine.stats
-        machine.engine.stats = lambda: stats()._replace(compaction_bytes=int(compacts))
-        for number in count():
-            client.table("default")[str(number)] = VALUE
-            if space.meter.room < RESERVE_BYTES + DISK_BYTES // 16:
-                break
-        machine.conversion_pace = ConversionPace(records=2, delay_us=50_000)
-        pauses = []
-
-        def enlarge_after_a_while(seconds):
-            nodes.sleep(1)
-            pauses.append(client.status("a").conversion_obstacle)
-            assert len(pauses) < 20
-            if len(pauses) == 5 and compacts:
-                assert_mentions(kvorum("status").out, "paused", "disk space", "enlarge")
-                machine.engine.is_compacting = True
-                status = kvorum("status").out
-                assert_mentions(status, "paused", "waiting for a compaction")
-                assert "delete" not in client.status("a").conversion_obstacle
-                machine.engine.is_compacting = False
-                client.table("default")["beside"] = b"the pause"
-                machine.disk.capacity *= 2
-
-        monkeypatch.setattr(time, "sleep", enlarge_after_a_while)
-        monkeypatch.setattr(convert_layout, "PROGRESS_LINE_INTERVAL_SECONDS", -1)
-        other = "ring" if client.status("a").layout == "table" else "table"
-        result = kvorum("convert-layout", "--to", other)
-        assert result.code == 0
-        assert ("waiting for disk space" in result.err) == any(pauses) == compacts
 
 
 @pytest.mark.parametrize("remedy", ["start", "add", "enlarge", "delete"])

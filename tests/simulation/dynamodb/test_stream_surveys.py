@@ -96,25 +96,8 @@ def draw_moves(seed: int) -> Plan:
     )
 
 
-def report_like_earlier_releases(patch) -> None:
-    """Make every second member decline the logs that move or catch up, as 0.6.0 and 0.7.0 do."""
-    voting_logs = RaftGroups.voting_logs
-
-    def reliable_logs(groups, first, count):
-        logs = voting_logs(groups, first, count)
-        if groups.me % 2:
-            return logs
-        return [log if log and groups.is_reliable(log.partition) else None for log in logs]
-
-    patch.setattr(RaftGroups, "voting_logs", reliable_logs)
-
-
-@pytest.mark.parametrize(
-    ("seed", "is_mixed"), [(1, False), (5, False), (7, False), (9, False), (11, True)]
-)
-def test_polls_overlook_no_change_while_owners_change(seed, is_mixed, monkeypatch):
-    if is_mixed:
-        report_like_earlier_releases(monkeypatch)
+@pytest.mark.parametrize("seed", [1, 5, 7, 9, 11])
+def test_polls_overlook_no_change_while_owners_change(seed):
     result = run_plan(draw_moves(seed))
     assert not result.failures
     assert result.counts["ends reported"] + result.counts["ends reported during moves"] > 20

@@ -101,8 +101,11 @@ def test_new_cluster_serves_new_tables_before_its_last_node_starts(cluster: Clus
     with only(cluster, "a") as client:
         client.create_table("orders")
         client.table("orders").set("ann", b"book")
-        assert client.table("orders").get("ann").value == b"book"
+        assert client.table("orders").get("ann", sloppy=True).value == b"book"
         assert names(client) == ["default", "orders"]
+        for call in (client.table("orders").get, client.table("orders").delete):
+            with pytest.raises(QuorumNotMet, match="unavailable: c"):  # It may have kept its disk.
+                call("ann")
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
-"""Forgetting dead members loses no write that was on two disks, under all kinds of faults."""
+"""Forgetting dead members loses no write, with any durability and under all kinds of faults."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing import disk_losses, forgetting
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
+from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_forgetting import TABLES, draw_forgetting
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
 from kvorum.simulator.run import run_plan
@@ -15,6 +17,7 @@ from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed
 
 pytestmark = pytest.mark.long
+OTHERS = (1, 2, 3)
 
 
 def test_forgetting_loses_no_quorum_write_under_faults() -> None:
@@ -62,3 +65,57 @@ def test_checker_catches_a_member_that_is_forgotten_with_a_quorums_writes(
     assert (result.failures, result.counts["members forgotten"]) == ([], 0)
     mistake(monkeypatch)
     assert_checker_catches(draw, checker)
+
+
+def draw_single_copy(w: int, durability: Durability, seed: int) -> Plan:
+    """Generate a plan that leaves the latest writes only on d, which then stays down.
+
+    With ``w=1``, d is cut off while it accepts them. Otherwise the disks of the other nodes are
+    slow, and all nodes lose power.
+    """
+    table = replace(TABLES[0], w=w, durability=durability)
+    config = NodeConfig(peer_dead_timeout_ms=1_500, replace_after_s=2, forget_after_s=4)
+    plan = Plan(seed, 4, 3, 8, (table,), config=config, clients=2, keys=20, duration=25 * SECOND)
+    begin, end = 4 * SECOND, 4 * SECOND + SECOND // 2
+    if w == 1:
+        faults = [PlannedFault(begin, "isolate", 4, duration=SECOND)]
+    else:
+        faults = [PlannedFault(begin, "slow_disk", n, duration=SECOND, amount=500) for n in OTHERS]
+        faults += [PlannedFault(end, "power_loss", node, duration=SECOND) for node in OTHERS]
+    plan.faults = (*faults, PlannedFault(end, "power_loss", 4, duration=20 * SECOND))
+    plan.work = tuple(
+        PlannedWork(begin + 5_000 * key, 1 + key % 2, "blind", "default", key % 20, key)
+        for key in range(1, 60)
+    )
+    return plan
+
+
+def overlooks_crashes(patch: Patch) -> None:
+    patch.setattr(disk_losses.DiskLosses, "on_own_loss", lambda self: None)
+
+
+def overlooks_tables_with_one_acknowledgment(patch: Patch) -> None:
+    add = disk_losses.DiskLosses._add
+
+    def add_after_losses(self: disk_losses.DiskLosses, members: list[int], cause: str) -> None:
+        add(self, [] if cause == disk_losses.SINGLE_ACK else members, cause)
+
+    patch.setattr(disk_losses.DiskLosses, "_add", add_after_losses)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "w", "durability"),
+    [
+        (overlooks_crashes, 2, Durability.ONE),
+        (overlooks_crashes, 2, Durability.NONE),
+        (overlooks_tables_with_one_acknowledgment, 1, Durability.QUORUM),
+    ],
+)
+def test_checker_catches_a_member_that_is_forgotten_with_the_only_replica_of_a_write(
+    mistake: Mistake, w: int, durability: Durability, monkeypatch: Patch
+) -> None:
+    draw = partial(draw_single_copy, w, durability)
+    result = run_plan(draw(1))
+    assert (result.failures, result.counts["members forgotten"]) == ([], 0)
+    mistake(monkeypatch)
+    assert_checker_catches(draw, "lost")

@@ -57,7 +57,7 @@ def reads_count_nodes(patch):
     ("mistake", "kind", "probes"),
     [
         (backups_count_nodes, "kill", {"backup", "restorable time"}),
-        (reads_count_nodes, CUT_OFF, {"sloppy read on the struck machine"}),
+        (reads_count_nodes, CUT_OFF, {"fallback read on the struck machine"}),
     ],
 )
 def test_comparison_catches_a_rule_that_counts_nodes(mistake, kind, probes, monkeypatch):

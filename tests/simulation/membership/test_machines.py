@@ -119,11 +119,11 @@ def owners_of(topology: Topology) -> list[tuple[int, ...]]:
     return [entry.next_owners or entry.owners for entry in topology.partitions]
 
 
-def assert_serves_all_keys(client: kvorum.Client, value: bytes) -> None:
+def assert_serves_all_keys(client: kvorum.Client, value: bytes, sloppy: bool = False) -> None:
     table = client.table("default")
     for key in KEYS:
         table.set(key, value)
-        assert value in table.get(key).values
+        assert value in table.get(key, sloppy=sloppy or None).values
 
 
 @pytest.mark.parametrize("zones", [(), ("north", "south", "west")], ids=["no zones", "zones"])
@@ -133,9 +133,11 @@ def test_six_machines_serve_all_keys_with_two_of_them_down(
 ) -> None:
     with cluster_with(monkeypatch, 6, zones=zones) as cluster, cluster.client("f") as client:
         cluster.kill(down)
-        assert_serves_all_keys(client, b"at once")
+        # Two owners of a key can be down, unless both nodes are in one zone.
+        assert_serves_all_keys(client, b"at once", sloppy=not (zones and down == "ad"))
         cluster.sleep(10)
-        assert_serves_all_keys(client, b"after replace_after_s")
+        # Nodes a and b are a majority of the voters, so nothing can replace them.
+        assert_serves_all_keys(client, b"after replace_after_s", sloppy=down == "ab")
 
 
 def refused_reads(table: kvorum.Table[bytes], value: bytes, **options: Any) -> int:
@@ -166,6 +168,16 @@ def test_one_of_two_machines_is_no_quorum_without_an_owner(monkeypatch: Patch) -
         table.put_many(dict.fromkeys(KEYS, b"kept"))
         cluster.kill("cdef")
         assert 0 < refused_reads(table, b"kept") < len(KEYS)
+
+
+def test_one_of_two_machines_is_no_quorum_without_all_its_owners(monkeypatch: Patch) -> None:
+    with cluster_with(monkeypatch, 4, servers=(1, 1, 2, 2)) as cluster:
+        cluster.kill("b")
+        cluster.client("a").table("default").set_many(dict.fromkeys(KEYS, b"kept"))
+        cluster.kill("ac", at_once=True)
+        cluster.start("b", at_once=True)
+        cluster.sleep(10)
+        assert 0 < refused_reads(cluster.client("b").table("default"), b"kept") < len(KEYS)
 
 
 def test_one_of_two_machines_is_no_quorum_for_r_3_and_w_1(monkeypatch: Patch) -> None:
@@ -202,9 +214,11 @@ def test_three_machines_wait_for_a_dead_one_and_survive_a_further_node(monkeypat
         cluster.kill("ab")
         cluster.sleep(10)
         after = client.learn_topology()
-        assert (owners_of(after), after.voters) == (owners_of(before), (1, 3, 5))
+        assert owners_of(after) == owners_of(before)
+        # The machine keeps its vote, which passes to b if a is declared dead first.
+        assert after.voters in ((1, 3, 5), (2, 3, 5))
         cluster.kill("c")
-        assert_serves_all_keys(client, b"with three nodes down")
+        assert_serves_all_keys(client, b"with three nodes down", sloppy=True)
 
 
 def test_dead_machine_is_forgotten_as_a_whole_once_a_fourth_has_its_replicas(

@@ -14,6 +14,9 @@ from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import read_plan
 from kvorum.simulator.run import run_plan
 from kvorum.testing import Cluster, cluster
+from kvorum.wire.framing import PROTOCOL_VERSION
+from kvorum.wire.messages import Hello
+from kvorum.wire.messages.handshake import ROLE_CONVERTING
 from tests.support.mentions import assert_mentions
 
 pytestmark = pytest.mark.long
@@ -50,6 +53,24 @@ def partitions_of_d(nodes):
     return sum(4 in entry.owners for entry in nodes._world.ring.entries)
 
 
+def test_node_is_not_replaced_for_as_long_as_it_converts_its_store():
+    with Cluster(4) as nodes, nodes.client() as client:
+        nodes.sleep(3)  # Until the topology has three voters.
+        owned, cluster_id = partitions_of_d(nodes), nodes._world.ring.cluster_id
+        nodes.kill("d", at_once=True)
+        for percent in range(40):
+            for process in nodes._world.running:
+                sender = (ROLE_CONVERTING, cluster_id, 4, process.node.me)
+                notice = Hello(1, PROTOCOL_VERSION, *sender, converted_percent=percent)
+                assert process.node.handshakes.on_hello(notice).code == ROLE_CONVERTING
+            nodes.sleep(0.5)
+        assert partitions_of_d(nodes) == owned
+        assert client.status("a").converting == {"d": 39}
+        nodes.sleep(40)
+        assert not partitions_of_d(nodes)
+        assert client.status("a").converting == {}
+
+
 @pytest.mark.parametrize("remedy", ["start", "remove"])
 def test_dead_owner_beside_a_lost_disk_stays_until_the_operator_acts(remedy):
     with Cluster(4) as nodes, nodes.client() as client:
@@ -63,7 +84,7 @@ def test_dead_owner_beside_a_lost_disk_stays_until_the_operator_acts(remedy):
         table = client.table("default")
         for key in KEYS:
             table[key] = b"written meanwhile"
-        assert all(table[key] == b"written meanwhile" for key in KEYS)
+        assert all(table.get(key, sloppy=True).value == b"written meanwhile" for key in KEYS)
         if remedy == "start":
             nodes.start("d", at_once=True)
         else:

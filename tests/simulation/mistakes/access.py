@@ -6,10 +6,12 @@
 from typing import Any
 
 from kvorum.errors import NotAllowed
-from kvorum.model.users import AclRegister, UserRegistry
+from kvorum.model.users import NO_SALT, AclRegister, UserRegistry
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.members.handshake import Handshakes
 from kvorum.protocol.request_handlers import RequiredRight
+from kvorum.protocol.tables import pending_changes
+from kvorum.protocol.tables.table_service import Tables
 from kvorum.protocol.tables.users import Accounts
 from tests.simulation.mistakes.core import Patch, caught_by
 from tests.support.plans import draw_users
@@ -61,6 +63,17 @@ def resets_key_serials(patch: Patch) -> None:
         return registers
 
     patch.setattr(Accounts, "_changed", changed)
+
+
+@caught_by("repeated key", draw=draw_users)
+def issues_keys_without_a_salt(patch: Patch) -> None:
+    """A node that has not heard of a key issues that key a second time."""
+    patch.setattr(Tables, "new_salt", lambda self: NO_SALT)
+
+
+@caught_by("fragile revocation", draw=draw_users)
+def confirms_a_revocation_without_a_majority(patch: Patch) -> None:
+    patch.setattr(pending_changes, "regions_without_majority", lambda topology, members: [])
 
 
 @caught_by("impostor", draw=draw_users)

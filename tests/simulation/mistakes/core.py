@@ -405,7 +405,7 @@ def deletes_records_that_a_peer_lacks(patch: Patch) -> None:
     patch.setattr(MerkleDiff, "_send", send)
 
 
-@caught_by("unhealed")
+@caught_by("false damage", 5)
 def skips_the_merkle_update_in_a_merge(patch: Patch) -> None:
     original = Merger._merge
 
@@ -418,13 +418,13 @@ def skips_the_merkle_update_in_a_merge(patch: Patch) -> None:
     patch.setattr(Merger, "_merge", merge)
 
 
-@caught_by("unhealed")
+@caught_by("false damage", 3)
 def trusts_merkle_leaves_after_a_crash(patch: Patch) -> None:
     """A node that finds no stored leaves does not recompute them."""
     patch.setattr(MerkleTrees, "mark_all_stale", lambda trees: None)
 
 
-@caught_by("unhealed")
+@caught_by("false damage", 5)
 def recovers_merkle_leaves_without_the_latest_writes(patch: Patch) -> None:
     """The leaves from the last flush are used as they are, although the log has later writes."""
     patch.setattr(
@@ -433,7 +433,7 @@ def recovers_merkle_leaves_without_the_latest_writes(patch: Patch) -> None:
     )
 
 
-@caught_by("unhealed")
+@caught_by("unhealed", 2)
 def omits_record_positions(patch: Patch) -> None:
     """Some records are missing from the position index, so a scan of their table skips them."""
     original = TablePositions.add

@@ -30,7 +30,7 @@ def applies_a_retried_call_again(patch):
 def commits_without_all_locks(patch):
     conclude = transactions._conclude
     patch.setattr(
-        transactions, "_conclude", lambda *given: conclude(*given[:-1], transactions.COMMITTED)
+        transactions, "_conclude", lambda *given: conclude(*given[:-2], b" any", given[-1])
     )
 
 

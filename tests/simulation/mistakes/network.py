@@ -17,7 +17,8 @@ from tests.support.plans import draw_cuts, draw_frozen_leader
 
 @caught_by("not prompt", 6, draw_cuts)
 def waits_a_second_for_a_silent_node(patch: Patch) -> None:
-    patch.setattr(LatencyEstimator, "timeout", property(lambda latency: 1_000_000))
+    for name in ("timeout", "hedge_after"):
+        patch.setattr(LatencyEstimator, name, property(lambda latency: 1_000_000))
 
 
 @caught_by("refused", 5, draw_cuts)
@@ -34,7 +35,7 @@ def gives_up_on_a_peer_before_the_next_connection_attempt(patch: Patch) -> None:
     patch.setattr(WAITING_RETRY, "formula", lambda: wait_us)
 
 
-@caught_by("not prompt", 6, draw_cuts)
+@caught_by("refused", 6, draw_cuts)
 def keeps_stalled_connections(patch: Patch) -> None:
     """A stalled connection is kept, so requests wait for the kernel's slow retransmission."""
     patch.setattr(Link, "is_stalled", lambda link, now: False)

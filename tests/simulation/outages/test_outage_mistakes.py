@@ -11,6 +11,7 @@ from kvorum.client.follow.worker import Worker
 from kvorum.client.locks.lease import Lease
 from kvorum.client.ops.multi_request import Update
 from kvorum.client.ops.requests import Request
+from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.protocol.requests.forward import Forwarder
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
@@ -23,7 +24,7 @@ pytestmark = [pytest.mark.pure, pytest.mark.long]
 # The cells that show the mistake, the class and its method, and the right and the wrong code.
 MISTAKES = {
     "a write with w=1 needs a read quorum": (
-        "3 nodes, two dead: map-w1 update",
+        "3 nodes, two dead: set-w1 discard",
         (QuorumRead, "_on_shortage", "if not may_lower:", "if True:"),
     ),
     "update computes from a partial read": (
@@ -38,9 +39,9 @@ MISTAKES = {
         f"3 nodes, own node cut off: {READ_BACK}",
         (PutCoordinator, "_check_partial_read", "if changes_elements and", "if False and"),
     ),
-    "touch writes the value of a partial read": (
-        f"3 nodes, own node cut off: {READ_BACK}",
-        (PutCoordinator, "_read", "put.is_touch and", "False and"),
+    "touch decides from a partial read": (
+        "6 nodes, two owners dead: siblings touch",
+        (PutCoordinator, "_read", "if put.is_touch:", "if False:"),
     ),
     "a read needs both of two machines": (
         "2 machines, first dead: siblings get",
@@ -57,6 +58,7 @@ MISTAKES = {
     ),
     "deletes are held back while a replica catches up": (
         "3 nodes.*one restarted: follow a delete",
+        (QuorumRead, "response_flags", "self._may_miss_writes", "not self.is_quorum(self.counted)"),
         (Worker, "_read", "not found.known", "not found"),
     ),
     "late refusals never end a read": (
@@ -67,9 +69,14 @@ MISTAKES = {
         "[23] nodes, (two dead|voter dead|own node cut off): lock",
         (Lease, "_acquire_with_retries", "raise refusal from None", "raise"),
     ),
+    "an owner forgets which other owner reaches the leader": (
+        "3 nodes, one link broken: (GetItem|PutItem|Scan)",
+        (AtomicRequests, "on_leader_known_to", "self._relays[log.partition] = member", "pass"),
+    ),
     "a node waits for owners that have long been down": (
         "3 machines, own machine cut off: atomic set",
         (Forwarder, "_sweep_target", "self._is_long_down(target)", "False"),
+        (Forwarder, "without_absent", "link is not None and", "False and"),
     ),
 }
 

@@ -24,20 +24,22 @@ WITHOUT_ROW = {
         "DescribeLimits"
     ),
     "is another spelling of a read or write that has a row": (
-        "ChangeFeed.send ChangeFeed.throw Client.trace Counter.__int__ ElementTable.get_many "
+        "Client.trace Counter.__int__ ElementTable.get_many "
         "ElementTable.keys Map.__delitem__ Map.__getitem__ Map.__len__ Map.__setitem__ Map.clear "
-        "Set.__contains__ Set.__len__ Table.__contains__ Table.__delitem__ Table.__getitem__ "
+        "Map.items Map.keys Map.values "
+        "Set.__contains__ Set.__len__ Set.isdisjoint "
+        "Table.__contains__ Table.__delitem__ Table.__getitem__ "
         "Table.__setitem__ BatchExecuteStatement ExecuteStatement ExecuteTransaction"
     ),
     "concerns a single node, like statuses and local_get_many": (
-        "Client.clear_rollback Client.convert_layout Client.discard_aside Client.learn_topology "
+        "Client.clear_rollback Client.discard_aside Client.learn_topology "
         "Client.list_aside Client.status"
     ),
     "is decided by the voters, like change_member": "Client.add_member Client.spread_replicas",
     "must not be used for nodes that will return": "Client.recover_topology",
     "reads or changes a description, like DescribeTable, ListTables and UpdateTable": (
         "DescribeTimeToLive ListStreams ListTagsOfResource TagResource UntagResource "
-        "UpdateTimeToLive"
+        "UpdateTimeToLive DescribeContinuousBackups UpdateContinuousBackups"
     ),
 }
 

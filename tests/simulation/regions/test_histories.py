@@ -161,7 +161,7 @@ def empty_replicas_agree(stage: Stage) -> None:
 
 def only_a_new_fallback_responds(stage: Stage) -> None:
     """Both disks of us are new and its only owner is down. The primary region has the write."""
-    stage.play("cluster a b c d n=1 r=1 w=1 regions=eu,us")
+    stage.play("cluster a b c d n=1 r=1 w=1 regions=eu,us reads=sloppy")
     ring = stage.world.ring_of_member(2)
     key = next(
         key

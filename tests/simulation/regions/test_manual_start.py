@@ -16,7 +16,7 @@ from tests.support.plans import draw_home
 pytestmark = pytest.mark.long
 
 CALLS = {
-    "put": lambda table: len(table.put("key", b"1").acks) >= 2,
+    "put": lambda table: len(table.put("key", b"1", context=None).acks) >= 2,
     "set": lambda table: len(table.set("key", b"1").acks) >= 2,
     "get": lambda table: not table.get("key"),
     "range": lambda table: list(table.range("key")) == [],

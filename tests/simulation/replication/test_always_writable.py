@@ -14,12 +14,14 @@ from kvorum.simulator.simulation import checker_of
 from kvorum.testing import Cluster
 
 # The writes that read the key first, and return a result.
-WRITES = (
+OVERWRITES = (
     lambda client: client.table("siblings").set("k", b"2"),
     lambda client: client.table("lww").set_many({"k": b"2"})[0],
+)
+WRITES = (
+    *OVERWRITES,
     lambda client: client.table("lww").delete("k"),
     lambda client: client.maps("map")["k"].change({"pen": 2}, ["book"]),
-    lambda client: client.table("map").touch("k", 600),
     lambda client: client.sets("set")["k"].change(["pen"], ["book"]),
     lambda client: client.table("counter").delete("k"),
 )
@@ -57,8 +59,8 @@ def test_write_needs_only_w_nodes_and_reports_a_partial_read(r, w, down, fault):
         assert client.counters("counter")["k"].read() == 0
 
 
-@pytest.mark.parametrize("settings", [{}, {"w": 1, "sloppy": False}, {"r": 3, "w": 2}], ids=str)
-def test_write_is_refused_if_it_is_strict_or_lacks_w_nodes(settings):
+@pytest.mark.parametrize("settings", [{}, {"sloppy": False}, {"r": 3, "w": 2}], ids=str)
+def test_write_is_refused_if_it_lacks_w_nodes(settings):
     with filled(**settings) as (cluster, client):
         cluster.kill("ab")
         for write in WRITES:
@@ -66,26 +68,46 @@ def test_write_is_refused_if_it_is_strict_or_lacks_w_nodes(settings):
                 write(client)
 
 
+def test_only_overwrites_accept_a_partial_read_in_a_strict_table():
+    with filled(w=1, sloppy=False) as (cluster, client):
+        cluster.kill("ab")
+        for write in WRITES:
+            if write in OVERWRITES:
+                assert write(client).partial_read
+            else:
+                with pytest.raises(kvorum.QuorumNotMet):
+                    write(client)
+
+
 def test_options_of_a_call_decide_how_many_nodes_it_needs():
     with filled() as (cluster, client):
         cluster.kill("ab")
         table = client.table("siblings")
         assert table.set("k", b"2", w=1).partial_read
-        assert not table.put("other", b"2", w=1).partial_read
+        assert not table.put("other", b"2", context=None, w=1).partial_read
         assert table.update("k", b"".join, w=1, r=1).value == b"2"
         with pytest.raises(kvorum.QuorumNotMet):
-            table.set("k", b"3", w=1, sloppy=False)
+            table.delete("k", w=1, sloppy=False)
 
 
-@pytest.mark.parametrize("kind", ["siblings", "lww"])
 @pytest.mark.parametrize(("r", "down"), [(2, "ab"), (3, "a")])
-def test_write_that_uses_the_value_it_reads_needs_r_replicas(r, down, kind):
+def test_write_that_could_destroy_an_unseen_value_needs_r_owners(r, down):
     with filled(r=r, w=1) as (cluster, client):
         cluster.kill(down)
         with pytest.raises(kvorum.QuorumNotMet):
-            client.table(kind).update("k", lambda values: pytest.fail("merge was called"))
-        with pytest.raises(kvorum.QuorumNotMet):
-            client.table(kind).touch("k", 600)
+            client.table("lww").update("k", lambda values: pytest.fail("merge was called"))
+        for kind in ("siblings", "lww", "map", "set"):
+            with pytest.raises(kvorum.QuorumNotMet):
+                client.table(kind).touch("k", 600)
+
+
+def test_update_on_a_lone_node_keeps_an_unseen_value_as_a_sibling():
+    with filled(w=1) as (cluster, client), cluster.client("a") as other:
+        cluster.partition("ab", "c")
+        other.table("siblings").set("k", b"unseen")
+        assert client.table("siblings").update("k", lambda values: values[0] + b"2").partial_read
+        cluster.heal()
+        assert sorted(client.table("siblings").get("k").values) == [b"12", b"unseen"]
 
 
 @pytest.mark.parametrize("kind", ["map", "set"])

@@ -18,7 +18,7 @@ from tests.support.plans import draw_frozen_node
 
 WRITES = {
     "set": lambda table: table.set("k", b"first", retry=True),
-    "put": lambda table: table.put("k", b"first", retry=True),
+    "put": lambda table: table.put("k", b"first", context=None, retry=True),
     "delete": lambda table: table.delete("k", retry=True),
     "touch": lambda table: table.touch("k", 3, retry=True),
     "bulk": lambda table: table.set_many({"k": b"first"}, retry=True),
@@ -127,10 +127,10 @@ def test_lww_put_that_moves_does_not_overtake_the_next_put_of_its_key(pause_ms, 
                 if machine.member != coordinator:
                     machine.pause()
                     cluster._world.schedule.after(pause_ms * 1000, machine.resume)
-            first = asyncio.create_task(table.put("k", b"first"))
+            first = asyncio.create_task(table.put("k", b"first", context=None))
             await asyncio.sleep(0)
             cluster.sleep(gap_seconds)
-            await table.put("k", b"second")
+            await table.put("k", b"second", context=None)
             await first
             return (await table.get("k", r=3)).values
 
@@ -147,7 +147,7 @@ def test_puts_of_a_key_keep_their_order_while_the_clock_lease_is_renewed(pause_s
         table = client.table("t")
         for _ in range(4):
             cluster.sleep(pause_seconds)
-            table.put_many([("k", b"old"), ("k", b"new")])
+            table.put_many([("k", b"old", None), ("k", b"new", None)])
             assert table.get("k", r=3).value == b"new"
 
 

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from kvorum.model.cluster.topology import PartitionEntry
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.merge import dot_set_of, values_by_dot
 from kvorum.model.records.reapable import without_actors

@@ -31,7 +31,7 @@ def test_every_replica_response_status_has_a_name_in_traces() -> None:
     document = Path(batch_client.__file__).read_text()
     statuses = document[document.index("\nOK: Final") : document.index("\nDISCONNECTED")]
     names = re.findall(r"^([A-Z_]+): Final = \d+", statuses, re.MULTILINE)
-    assert len(names) == len(STATUS_NAMES)
+    assert len(names) == len(STATUS_NAMES) - STATUS_NAMES.count("retired status")
     for name in names:
         word = STATUS_NAMES[getattr(batch_client, name)]
         assert name.split("_")[0].lower() in word

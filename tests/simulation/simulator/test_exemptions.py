@@ -147,7 +147,7 @@ def test_one_lost_disk_and_one_corrupt_record_excuse_only_that_key(world: World)
     first, second, _ = (world.machines[one] for one in world.ring.owners_of_engine_key(key))
     first.wipe()
     assert world.data_loss.of_atomic_key(key) is None
-    second.engine.commit([], [], [(key, b"record")])
+    second.engine.commit([], [], [(second.place_of(key), b"record")])
     second.rot(key)
     assert world.data_loss.of_atomic_key(key) is Exemption.LOST_REPLICAS
     assert world.data_loss.of_atomic_key(key + b"sort key") is None

@@ -13,7 +13,6 @@ from kvorum.simulator.plans.generate import INSIDE, LARGE_CLUSTER_SIZES, OUTSIDE
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.plans.generate_feeds import draw_feeds
-from kvorum.simulator.plans.generate_layouts import draw_layouts
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
@@ -150,7 +149,6 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     cuts |= {fault.kind for seed in range(20) for fault in draw_home(seed).faults}
     cuts |= {fault.kind for seed in range(40) for fault in draw_feeds(seed).faults}
     cuts |= {fault.kind for seed in range(100) for fault in draw_machines(seed).faults}
-    cuts |= {fault.kind for seed in range(5) for fault in draw_layouts(seed).faults}
     cuts |= {fault.kind for seed in range(100) for fault in draw_program(seed).faults}
     cuts |= {fault.kind for plan in plans for fault in with_variations(plan).faults}
     assert {fault.kind for plan in plans for fault in plan.faults} | cuts == set(FAULTS)
@@ -158,7 +156,7 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    single = {"apart", "replace_all", "isolate_client", "reset_client", "convert_layout"}
+    single = {"apart", "replace_all", "isolate_client", "reset_client"}
     assert others == {*single, *REGION_FAULTS, *MACHINE_FAULTS, *WRONG_CLOCK_KINDS, *DAMAGE}, (
         "only specialized plans have these faults"
     )

@@ -8,8 +8,14 @@ from msgspec.structs import replace
 
 import kvorum
 from kvorum.base.config import NodeConfig
-from kvorum.base.thresholds import KEY_PAGE_BYTES, RECORD_PAGE_BYTES, REPLICA_READ_BYTES
+from kvorum.base.thresholds import (
+    KEY_PAGE_BYTES,
+    PUT_IDS_PER_ROW,
+    RECORD_PAGE_BYTES,
+    REPLICA_READ_BYTES,
+)
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
+from kvorum.features.atomic.raft.saved_put_ids import PAIR_BYTES
 from kvorum.features.listing.gathered_pages import GATHERED_PAGES
 from kvorum.features.listing.key_scans import EXAMINED_MAX
 from kvorum.features.listing.record_pages import OTHER_BYTES_MAX
@@ -51,12 +57,16 @@ class Case(NamedTuple):
 
 # The cases, by the type of the response.
 CASES = {
+    "AppliedResponse": Case(
+        "AppliedQuery", {"applied": dict.fromkeys(range(PARTITIONS), (LARGE_NUMBER, LARGE_NUMBER))}
+    ),
     "ChangesAnswer": Case(
         "ChangesQuery", {"changes": [(0, 1, 1, False, b"key", VALUE)], "details": [(1, VALUE)]}
     ),
     "ControlRefused": Case("ChangesQuery"),
     "CoverageResponse": Case("CoverageQuery", {"states": bytes(BYTES_PER_QUERY_MAX // 16)}),
     "DescriptionResponse": Case("DescriptionQuery", {"description": VALUE}),
+    "EntryResponse": Case("EntryQuery", {"entry": 2 * VALUE}),
     "FenceResponse": Case("FenceQuery"),
     "ForgetResponse": Case("ForgetQuery"),
     "HistoryOfferResponse": Case("HistoryOffer"),
@@ -86,6 +96,7 @@ CASES = {
     "ReplicaReadResponse": Case(
         "ReplicaReadQuery", {"results": [bytes(REPLICA_READ_BYTES.value), VALUE]}
     ),
+    "SavedIdsResponse": Case("SavedIdsQuery", {"ids": bytes(PAIR_BYTES * PUT_IDS_PER_ROW.value)}),
     "Stamp": Case("StampQuery"),
     "TablesUpdated": Case(
         "TablesUpdate", {"sizes": [(bytes(8), LARGE_NUMBER, LARGE_NUMBER)] * TABLES_MAX}

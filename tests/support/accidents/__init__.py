@@ -16,8 +16,6 @@ by what a client has seen:
 Three seeds in ten stress the repair of damaged files instead: they damage up to three disks, crash
 the process between file operations, and stall refills for longer than every timeout.
 
-In four seeds out of ten, the nodes also keep converting between both layouts of their records.
-
 These are the reactions, and what each waits for so that it does no harm:
 
 - Refill of a damaged node: All other owners have compared their records with it, and synced them.

@@ -6,7 +6,6 @@ from contextlib import suppress
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RAFT_STATE, SPACE_RECORDS
 from kvorum.protocol.health.survey import is_refilled
 from kvorum.protocol.inspection.status import summary_of
-from kvorum.simulator.faults.layout_changes import reverse_layout
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
@@ -51,7 +50,6 @@ class Faults:
         self._worn = set()  # The nodes that have reached their limit of refills.
         self._first_rows, self._first_logs = {}, {}
         self._stalls_refills = plan.stalls_refills
-        self.converts = plan.layout == "both"
         self.files = {}
         for member, machine in self._world.machines.items():
             self.files[member] = WatchedFiles(
@@ -86,12 +84,6 @@ class Faults:
             self._first_logs[machine.member] = machine.snapshot()
             self._flush(machine)
             self._first_rows[machine.member] = machine.rows
-
-    def keep_converting(self, random):
-        """Reverse the conversion of some node again and again, until the accidents are healed."""
-        if self.converts:
-            reverse_layout(random.choice(list(self._world.machines.values())), random)
-            self._world.schedule.after(random.randrange(SECOND), self.keep_converting, random)
 
     def inject(self, accident):
         world = self._world
@@ -198,9 +190,6 @@ class Faults:
             return
         key = self._random.choice(keys)
         place = machine.place_of(key)
-        if (process := machine.process) and machine.true_row(key) is None:
-            # A deleted row comes back where reads look, which need not be the conversion's target.
-            place = place if process.store.buffer.layout.is_converted(True) else key
         self.touched[key].add(machine.member)
         machine.note_loss(Cause.MISREAD_ROW, key)
         self._note_lost_source()
@@ -221,7 +210,7 @@ class Faults:
 
     def heal(self):
         self._cluster.heal(at_once=True)
-        self._stalls_refills = self.converts = False
+        self._stalls_refills = False
         for machine in map(self._world.machines.get, sorted(self._worn)):
             self._lose_writes(machine, Machine.wipe)  # The manual says to replace such a disk.
         for machine in list(self._world.machines.values()):

@@ -1,6 +1,6 @@
 """Draws the cluster and the accidents of a seed."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from random import Random
 
 ALL = "*"
@@ -14,8 +14,6 @@ ON_ALL_NODES = ("corrupt value", "hidden row", "restart", "upgrade", *BAD_DISKS)
 LOST_DISKS = ("new disk", "unusable files", "torn copy")
 REPAIRED = ("hidden row", "old row", "unreadable row", "unreadable change", "lost log end")
 REPAIR_SHARE = 0.3
-CONVERSION_SHARE = 0.4
-RING_SHARE = 0.15
 FILE_OPERATIONS = 36  # More than one repair needs.
 
 
@@ -44,22 +42,15 @@ class AccidentPlan:
         False  # Whether a node with new files must wait for the end of the checks.
     )
 
-    # The layout of the nodes. With "both", each node keeps changing its layout.
-    layout: str = "ring"
-
     def __str__(self):
         steps = [f"{one.kind} on {one.node} after {one.after_seconds} s" for one in self.accidents]
         steps += [f"crashes after {self.crashes} file operations"] * bool(self.crashes)
         steps += ["stalled refills"] * self.stalls_refills
-        steps += [f"layout {self.layout}"] * (self.layout != "ring")
         return f"seed {self.seed}, {self.nodes} nodes: {', '.join(steps)}"
 
 
 def draw_accidents(seed):
-    plan = draw_repair(seed) if Random(f"{seed}/kind").random() < REPAIR_SHARE else draw_pair(seed)
-    weights = (CONVERSION_SHARE, RING_SHARE, 1 - CONVERSION_SHARE - RING_SHARE)
-    (layout,) = Random(f"{seed}/layout").choices(("both", "ring", "table"), weights)
-    return replace(plan, layout=layout)
+    return draw_repair(seed) if Random(f"{seed}/kind").random() < REPAIR_SHARE else draw_pair(seed)
 
 
 def draw_repair(seed):

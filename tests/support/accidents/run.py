@@ -6,7 +6,8 @@ from random import Random
 
 from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
 from kvorum.api.admin.status.fault_tolerance import margin_of
-from kvorum.api.admin.status.node_states import available_members, readable_members
+from kvorum.api.admin.status.node_states import available_members
+from kvorum.api.admin.status.read_quorums import readers_of
 from kvorum.base.config import NodeConfig
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in
@@ -45,7 +46,6 @@ class Run:
         self.world = self.cluster._world
         if any(accident.kind == "replacement" for accident in plan.accidents):
             self.world.plan.config = NodeConfig(replace_after_s=2)
-        self.world.plan.table_layout = plan.layout != "ring"
         self.faults = Faults(self.cluster, self.random, plan)
         # An operator must replace a disk that cannot be opened, if other disks are damaged too.
         is_unusable = any(accident.kind == "unusable files" for accident in plan.accidents)
@@ -139,9 +139,6 @@ class Run:
 
     def _fill(self):
         self._connect()
-        for machine in self.world.machines.values() if self.plan.layout == "table" else ():
-            self.client.convert_layout(machine.name, self.plan.layout)
-        self.faults.keep_converting(Random(f"{self.plan.seed}/conversions"))
         for name, options in TABLES.items():
             self.client.create_table(name, **options)
             assert not self._write(name, FIRST_KEYS)
@@ -189,7 +186,7 @@ class Run:
             failed += [(key, "written") for key in self._write(name, 8)]
             is_claimed &= bool(failed) and name in self._available_in_status()
             for key, verb in failed:
-                if not self.world.exemptions.use(self._why_unavailable(name, key)):
+                if not self.world.exemptions.use(self._why_unavailable(name, key, verb)):
                     self.fail(f"unavailable: {name} {key} cannot be {verb}: {errors.get(key, '')}")
                 elif is_claimed and not self._touched_replicas(name, key):
                     self.fail(f"status: {name} is called available, but {key} cannot be {verb}")
@@ -242,8 +239,6 @@ class Run:
                 )
             elif machine.repair.report.stage is not RepairStage.DONE and not self._needs_review:
                 problems.append(f"{machine.name} has not refilled itself")
-            elif text := machine.unfinished_conversion():
-                problems.append(text)
         return problems
 
     # The judgments.
@@ -276,13 +271,16 @@ class Run:
     def _touched_replicas(self, name, key):
         return self.faults.touched.get(self._row_key(name, key), set())
 
-    def _why_unavailable(self, name, key):
+    def _why_unavailable(self, name, key, verb):
         faults, ring = self.faults, self.world.ring
         partition = ring.partition_of_engine_key(self._row_key(name, key))
         entry = ring.entries[partition]
         bad = faults.down | faults.hung | faults.full | self._touched_replicas(name, key)
         non_voting = faults.forgetful | faults.stalled | faults.unreadable_logs[partition]
         bad |= non_voting if name == "atomic" else faults.lost_logs
+        if name != "atomic" and verb == "read" and faults.down.intersection(entry.owners):
+            # An owner with a new or damaged disk counts only if all owners respond.
+            bad |= faults.forgetful.union(faults.stalled, *faults.touched.values())
         has_enough_replicas = all(
             len(set(owners) - bad) >= (1 if name == "one" else min(2, len(owners)))
             for owners in filter(None, (entry.owners, entry.others))
@@ -325,7 +323,7 @@ class Run:
             tables, topology = tables_of(self.client, statuses), self.client.learn_topology()
             up = available_members(topology, statuses)
             has_outage = bool(atomic_outages(topology, statuses, tables))
-            margin = margin_of(topology, tables, up, has_outage, readable_members(statuses))
+            margin = margin_of(topology, tables, up, has_outage, readers_of(topology, statuses))
             if "remain available" in margin.text:
                 return set(TABLES)
             # Status cannot name the tables if all responding nodes have new disks.

@@ -1,8 +1,8 @@
 """Gets and writes of one client, checked against "Which reads see which writes" in ``concepts.md``.
 
 Each key has one replica, and the tables have sloppy quorums. While an owner is slow, the other node
-therefore responds in its place. Only such a response may be out of date, and the key is then
-checked on its owner.
+therefore takes its writes, while gets and deletes can be refused. Every get that succeeds must have
+the latest value.
 """
 
 from tests.support.aged_store.contents import OWNER_SECONDS_MAX, with_owners
@@ -17,22 +17,17 @@ class CheckedRequests:
         self._contents = contents
         self._call = call
         self._count_hints = count_hints
-        self.fallback_reads = 0
         self.fallback_writes = 0
 
     def get(self, table, key):
-        found = self._call(self._client.table(table.name).get, str(key))
-        if found.fallback_read:
-            self.fallback_reads += 1
-            self._check_owner(table, key)
-        else:
-            self._check(table, key, found)
+        remote = self._client.table(table.name)
+        self._check(table, key, with_owners(lambda: self._call(remote.get, str(key))))
 
     def write(self, table, key, version):
         """Store a version of the key's value, or delete the key if ``version`` is None."""
         remote = self._client.table(table.name)
         if version is None:
-            stored = self._call(remote.delete, str(key))
+            stored = with_owners(lambda: self._call(remote.delete, str(key)))
         else:
             stored = self._call(remote.set, str(key), table.value(key, version))
         self._contents.versions[table.name, key] = version
@@ -41,11 +36,7 @@ class CheckedRequests:
             # One right get would not show that the hint has arrived, because a key that is moving
             # has two owners, and the hint may be for the one that does not serve reads yet.
             wait_until(lambda: not self._count_hints(), "hints remain", OWNER_SECONDS_MAX)
-            self._check_owner(table, key)
-
-    def _check_owner(self, table, key):
-        remote = self._client.table(table.name)
-        self._check(table, key, with_owners(lambda: remote.get(str(key), sloppy=False)))
+            self.get(table, key)
 
     def _check(self, table, key, found):
         is_right = list(found.values) == [*filter(None, [self._contents.expected(table, key)])]

@@ -48,9 +48,8 @@ class Clients:
         return sum(self._writes)
 
     def describe_fallbacks(self):
-        reads = sum(requests.fallback_reads for requests in self._requests)
         writes = sum(requests.fallback_writes for requests in self._requests)
-        return f"a fallback node served {reads} gets and {writes} writes"
+        return f"a fallback node took {writes} writes"
 
     def raise_failure(self):
         """Raise the error that has ended a client, if there is one."""

@@ -79,8 +79,7 @@ class Contents:
 
     def _check_table(self, client, table):
         missing = {key for key in range(table.records) if self.expected(table, key)}
-        sloppy = None if table.resolution == "atomic" else False
-        for key, found in client.table(table.name).items(sloppy=sloppy):
+        for key, found in client.table(table.name).items():
             is_right = found.value == self.expected(table, int(key))
             assert is_right, f"the key {key} of {table.name} has a wrong value"
             missing.remove(int(key))
@@ -88,7 +87,7 @@ class Contents:
 
 
 def with_owners(read):
-    """Call ``read``, whose quorum is strict, and repeat it while an owner is unavailable."""
+    """Call ``read``, which needs an owner, and repeat it while an owner is unavailable."""
     results = []
 
     def has_read():

@@ -72,8 +72,6 @@ class Drill:
         self.steps = (
             self.scrub,
             self.crash,
-            self.convert_to_ring_layout,
-            self.convert_to_table_layout,
             self.back_up,
             self.join,
             self.stall,
@@ -113,7 +111,6 @@ class Drill:
         self._node.stop()
         self._add_disk("a")
         self._cluster.start_again("a")
-        self._cluster.convert_layout("table")
         engine = self._cluster.engine
         dropped = self._contents.load(self._client, DROPPED_SHARES[engine])
         self._wait_until(
@@ -152,23 +149,6 @@ class Drill:
         self._restart(self._node.kill)
         self._wait_until_all_records_are_read()
 
-    def _wait_until_converted(self, layout):
-        self._wait_until(lambda: self._status().converted_percent < 0, "the conversion has stalled")
-        assert self._status().layout == layout
-
-    def convert_to_ring_layout(self):
-        self._client.convert_layout("a", "ring")
-        self._wait_until_converted("ring")
-
-    def convert_to_table_layout(self):
-        """The node also crashes, in the middle of the conversion unless that is very quick."""
-        self._client.convert_layout("a", "table")
-        self._wait_until(
-            lambda: not 0 <= self._status().converted_percent < 30, "the conversion has stalled"
-        )
-        self._restart(self._node.kill)
-        self._wait_until_converted("table")
-
     def back_up(self):
         location = str(self._cluster.folder / "backup")
         self._run("backup", location, "--nodes", self._node.address)
@@ -184,7 +164,6 @@ class Drill:
         self._cluster.add_node("b", Address("127.0.0.1", free_port_range(1)))
         self._cluster.wait_until_ready()
         self._wait_until(has_moved, "the partitions do not move to the new node")
-        assert self._client.status("b").layout == "table"
 
     def stall(self):
         """Freeze each node until its peer responds in its place, as it does beside a busy disk."""

@@ -28,7 +28,7 @@ def write_options(c, has_retry=True):
 
 def check_read(plan, call, found, options):
     """Check that a get has read the replicas that its options, or its table's plan, demand."""
-    if not options.get("sloppy", plan.sloppy) and found.fallback_read:
+    if not options.get("sloppy", plan.sloppy_reads) and found.fallback_read:
         raise Mismatch("wrong quorum: a strict read has used a fallback node")
     if call.is_healthy and len(set(found.replicas)) < options.get("r", plan.r):
         raise Mismatch(f"wrong quorum: a read with {options} has read only {found.replicas}")

@@ -10,7 +10,6 @@ from random import Random
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import SEED_RANGE, draw_fault
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
-from kvorum.simulator.plans.variations import has_table_layout
 from tests.support.api_model.calls.all_steps import STEPS
 from tests.support.api_model.model.tables import RECORD_KEYS
 
@@ -61,7 +60,6 @@ def draw_program(seed, types=TYPES, kinds=None, members=0):
         n=n,
         partitions=random.choice((4, 8, 16)),
         tables=(default, *tables),
-        table_layout=has_table_layout(seed),
         delay=random.choice((100, 1_000, 3_000)),
         jitter=random.choice((100, 1_000, 5_000)),
         disk_delay=random.choice((200, 2_000, 10_000)),

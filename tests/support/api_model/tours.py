@@ -24,10 +24,10 @@ HTTP_KINDS = (
     "get", "set_value", "put", "write_with_context", "put_if_absent", "delete", "touch", "wait",
     "get_many", "write_many", "delete_many", "read", "change", "remove_with_quorum",
     "touch_elements", "clear", "add_to_counter", "list_keys", "read_range", "create_table",
-    "set_table", "list_tables", "drop_table_by_id", "read_feed_from_now",
+    "set_table", "list_tables", "drop_table_by_id", "read_feed_from_now", "add",
 )  # fmt: skip
 COMMAND_KINDS = (
-    *HTTP_KINDS, "add", "use_key_commands", "add_to_hex_key", "import_foreign_files",
+    *HTTP_KINDS, "use_key_commands", "add_to_hex_key", "import_foreign_files",
     "export_some_keys", "undo_some_keys", "resume_feed", "resume_consumer", "resume_trigger",
     "trigger_with_batches", "retry_failing_change", "wait_for_failing_change",
     "choose_dead_letters",
@@ -56,7 +56,6 @@ def plan_tour(table_type, kinds=STEPS, members=1, encodings=JSON_NUMBERS, **sett
         n,
         4,
         tables,
-        table_layout=True,
         clients=2,
         keys=len(RECORD_KEYS),
         work=tuple(work),

@@ -17,10 +17,7 @@ if __name__ == "__main__":
     parser.add_argument("--faults", type=int, default=300, help="for each engine")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--release", default="", help="the folder of another build for the nodes")
-    parser.add_argument("--layout", choices=["table", "ring"], default="table")
     options = parser.parse_args()
     for engine in options.engines:
-        outcomes = run_drill(
-            engine, options.faults, options.seed, report, options.release, options.layout
-        )
+        outcomes = run_drill(engine, options.faults, options.seed, report, options.release)
         report(f"{engine} passed: " + ", ".join(f"{n} {text}" for text, n in outcomes.items()))

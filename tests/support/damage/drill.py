@@ -14,7 +14,7 @@ from tests.support.processes.cluster import running_cluster
 SETTINGS = {"flush_bytes": 16 << 10, "reconnect_last_ms": 200, "stop_drain_ms": 0}
 
 
-def run_drill(engine, faults, seed, report, release="", layout="table"):
+def run_drill(engine, faults, seed, report, release=""):
     """Inject faults, and return their outcomes. ``release`` is the folder of another build."""
     settings = SETTINGS if release else SETTINGS | {"refills_per_day_max": 2 * faults}
     random, outcomes = Random(seed), Counter()
@@ -25,7 +25,6 @@ def run_drill(engine, faults, seed, report, release="", layout="table"):
         closing(Workload(cluster, client, Random(seed))) as workload,
         closing(Healing(cluster, client)) as healing,
     ):
-        cluster.convert_layout(layout)
         drill = Drill(cluster, healing, workload, random)
         for number in range(1, faults + 1):
             outcome = drill.run_round(lambda text, number=number: report(f"{number:4} {text}"))

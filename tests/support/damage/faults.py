@@ -16,6 +16,7 @@ FILES = {
     "engine-rocksdb/*.log": 3,
     "engine-rocksdb/MANIFEST-*": 2,
     "engine-rocksdb/CURRENT": 0.5,
+    "engine-rocksdb/manifest-check": 0.3,
     "engine-rocksdb/OPTIONS-*": 0.5,
     "engine-rocksdb/*.json": 0.3,
     "store/log-*": 4,

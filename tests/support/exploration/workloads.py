@@ -11,6 +11,8 @@ from tests.support import plans
 from tests.support.accidents.plans import draw_accidents
 from tests.support.accidents.run import Run
 from tests.support.api_model import simulated
+from tests.support.consistency import run as consistency
+from tests.support.failover_plans import draw_failovers
 from tests.support.machine_comparison.plans import draw_comparison
 from tests.support.machine_comparison.run import compare
 
@@ -20,7 +22,7 @@ SPECIALIZED = {
     name.removeprefix("draw_").replace("_", "-"): draw
     for name, draw in vars(plans).items()
     if name.startswith("draw_") and draw.__module__ == plans.__name__
-}
+} | {"failovers": draw_failovers}
 
 
 @dataclass(frozen=True)
@@ -66,6 +68,12 @@ WORKLOADS = {
             "api-model",
             lambda seed: simulated.run_seed(seed).failures,
             "python -m tests.support.api_model --seed {} --trace",
+            turns=6,
+        ),
+        Workload(
+            "consistency",
+            consistency.run_seed,
+            "python -m tests.support.consistency --seed {}",
             turns=6,
         ),
         Workload(

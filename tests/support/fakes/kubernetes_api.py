@@ -9,6 +9,8 @@ def _merge(item: Object, changes: Object) -> None:
     for key, value in changes.items():
         if isinstance(value, dict):
             _merge(item.setdefault(key, {}), value)
+        elif value is None:
+            item.pop(key, None)
         else:
             item[key] = value
 

@@ -21,6 +21,7 @@ from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.model.key_hashing import engine_key
+from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.clock_monitor import PeerClocks
@@ -36,6 +37,7 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import Store, open_store
+from kvorum.storage.stored_keys import table_key
 from kvorum.wire.batch_client import (
     HEAD_BYTES,
     OK,
@@ -556,7 +558,12 @@ class OneNode:
     def damage(self, key: bytes) -> None:
         """Replace the key's record in the engine with bytes that fail the checksum."""
         assert drain(self.store.buffer)
-        self.engine.records[key] = b"garbage that is long enough"
+        place = (
+            table_key(key)
+            if self.store.buffer.layout.is_by_table and key[:1] == SPACE_RECORDS
+            else key
+        )
+        self.engine.records[place] = b"garbage that is long enough"
 
     def learn(self, *topologies: Topology, teller: int = 2) -> None:
         """Deliver topologies in order, as if ``teller`` had sent them."""

@@ -161,10 +161,17 @@ class OneReplica:
         core.reap_generations = generations
         core.version_writer = self.minter = self.minting(core, records, catch_up, core.peer_clocks)
         core.merger = self.merger = Merger(core, records, generations, self.minter)
-        core.hints = Hints(core, records, self.minter, lambda: None)
+        core.hints = Hints(core, records, self.minter, lambda: None, lambda _: None)
         conditions = Conditions(partitions.forbidden, partitions.bitmap, str)
         self.replica = ReplicaHandler(
-            core, records, partitions, generations, self.merger, core.hints, conditions
+            core,
+            records,
+            partitions,
+            generations,
+            self.merger,
+            core.hints,
+            conditions,
+            lambda _: True,
         )
         core.replica_handler = self.replica
 

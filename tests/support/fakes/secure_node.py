@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from kvorum.api.dynamodb_server.runtime import add_native_port
 from kvorum.base.config import NodeConfig
-from kvorum.model.users import OWNER, key_of
+from kvorum.model.users import OWNER, SALT_BYTES, key_of
 from kvorum.protocol.connections.authorization import Access
 from kvorum.server.net.connection import Listener
 from kvorum.wire.client_frames import DEFAULT, READ_FIRST, get_frame, put_frame
@@ -20,6 +20,7 @@ from tests.support.fakes.http_node import Client, FakeTransport, HttpNode
 from tests.support.fakes.recording import outcome_of
 
 SECRET = b"secret"
+SALT = 0x5A175A17  # Of every key that a ``SecureNode`` issues.
 CERTIFICATE = b"the node's certificate"
 
 
@@ -27,7 +28,7 @@ def login(user: str) -> tuple[str, str]:
     """Return the name and the secret of a user's first key."""
     if user == OWNER:
         return user, key_of(SECRET, user, 0)
-    return (f"{user}.1", key_of(SECRET, user, 1)) if user else ("", "")
+    return (f"{user}.1", key_of(SECRET, user, 1, SALT)) if user else ("", "")
 
 
 def basic(user: str) -> str:
@@ -108,6 +109,9 @@ class SecureNode(HttpNode):
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(config=NodeConfig(**settings))
+        env, salt = cast(Any, self.one.node.env), SALT.to_bytes(SALT_BYTES)
+        entropy = env.entropy
+        env.entropy = lambda size: salt if size == SALT_BYTES else entropy(size)
         self.listener = Listener(cast(Any, self.driver), self.one.config)
         self.access = Access(self.one.node, (SECRET,), is_required=False)
         self.listener.access = self.api.access = self.access

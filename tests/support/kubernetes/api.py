@@ -53,7 +53,7 @@ def call(path: str, method: str = "GET", body: Object | None = None) -> Object:
 
 
 def secret(namespace: str, name: str) -> dict[str, str]:
-    data = call(f"/api/v1/namespaces/{namespace}/secrets/{name}")["data"]
+    data = call(f"/api/v1/namespaces/{namespace}/secrets/{name}").get("data", {})
     return {key: b64decode(text).decode() for key, text in data.items()}
 
 

@@ -12,7 +12,6 @@ import urllib3
 from botocore.exceptions import BotoCoreError, ClientError
 
 import kvorum
-from tests.support.kubernetes import api
 from tests.support.kubernetes.installation import Installation
 
 REQUEST_ERRORS = (kvorum.KvorumError, urllib3.exceptions.HTTPError, BotoCoreError, ClientError)
@@ -31,7 +30,7 @@ class Application:
         self._threads = ThreadPoolExecutor(3)
         self.written: dict[str, list[str]] = {"native": [], "http": [], "dynamodb": []}
         self.failures: list[str] = []
-        user = api.secret(cluster.namespace, "kvorum-user-app")
+        user = cluster.credentials()
         self.url = user["url"]
         ca = cluster.folder / "ca.pem"
         ca.write_text(user["ca.pem"])

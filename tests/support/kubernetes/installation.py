@@ -95,6 +95,16 @@ class Installation:
         self.run("tar", "-xf", archive)
         return self.folder
 
+    def chart_of(self, commit: str) -> Path:
+        """Return the chart of an earlier release, whose pods run that release's source code."""
+        old = self.check_out(commit)
+        chart = old / "deploy" / "helm" / "kvorum"
+        file, anchor = chart / "templates" / "_definitions.tpl", "- {name: POD_UID"
+        old_code = f"- {{name: PYTHONPATH, value: {old / 'src'}}}\n{anchor}"
+        assert anchor in file.read_text()
+        file.write_text(file.read_text().replace(anchor, old_code))
+        return chart
+
     def upgrade(self, values: str, *options: str) -> None:
         self.helm("upgrade", "kvorum", str(CHART), "--reuse-values", f"--set={values}", *options)
 
@@ -157,6 +167,12 @@ class Installation:
                 problem = str(error)
             time.sleep(1)
         raise AssertionError(f"no {what}: {problem}\n{self.kubectl('get', 'pods,events')}")
+
+    def credentials(self, user: str = "app") -> dict[str, str]:
+        """Return a user's Secret, once the first pod has filled it."""
+        name = f"kvorum-user-{user}"
+        self.wait_for(f"key of {user}", lambda: api.secret(self.namespace, name))
+        return api.secret(self.namespace, name)
 
     def wait_until_settled(self, replicas: int) -> None:
         """Wait until exactly this many pods are updated, ready and members, and no data moves."""

@@ -75,7 +75,7 @@ class Sandbox:
         for mount in container["volumeMounts"]:
             path, mode = mount["mountPath"], "ro" if mount.get("readOnly") else "rw"
             assert path.startswith(PRIVATE), path
-            steps.append(f"mount -n --mkdir -o bind,{mode} {self._volumes[mount['name']]} {path}")
+            steps.append(f"mount -n --mkdir -o rbind,{mode} {self._volumes[mount['name']]} {path}")
         steps.append(f"cd {container.get('workingDir', '/run')}")
         steps.append(f"exec {shlex.join(map(expand, container['command']))}")
         command = ["unshare", "--mount", "sh", "-c", " && ".join(steps)]

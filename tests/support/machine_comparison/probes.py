@@ -9,7 +9,8 @@ from enum import IntEnum
 import kvorum
 from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
 from kvorum.api.admin.status.fault_tolerance import margin_of
-from kvorum.api.admin.status.node_states import available_members, readable_members
+from kvorum.api.admin.status.node_states import available_members
+from kvorum.api.admin.status.read_quorums import readers_of
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import IncompleteReadWarning
@@ -89,16 +90,18 @@ class Probes:
         """Overwrite the common keys, and add a key that only a fresh listing has."""
         value = self._next_value().encode()
         keys = [*KEYS, f"new{self._round}"]
-        results = client.table(name).put_many(dict.fromkeys(keys, value), return_exceptions=True)
+        # Blind writes, so that a failed write cannot replace an acknowledged one.
+        items = [(key, value, None) for key in keys]
+        results = client.table(name).put_many(items, return_exceptions=True)
         for key, result in zip(keys, results, strict=True):
             if not isinstance(result, Exception):
                 self.acknowledged[name][key] = self._round
         _raise_worst(results)
         return Outcome.RIGHT
 
-    def read(self, client, name):
+    def read(self, client, name, sloppy=None):
         keys = list(self.acknowledged[name])
-        results = client.table(name).get_many(keys, return_exceptions=True)
+        results = client.table(name).get_many(keys, sloppy=sloppy, return_exceptions=True)
         found = {
             key: {self.acknowledged[name][key]}
             if isinstance(result, Exception) or result.may_miss_acknowledged
@@ -159,7 +162,7 @@ class Claims:
         up = available_members(topology, statuses)
         has_outage = bool(atomic_outages(topology, statuses, tables))
         self._warns = bool(
-            margin_of(topology, tables, up, has_outage, readable_members(statuses, topology)).text
+            margin_of(topology, tables, up, has_outage, readers_of(topology, statuses)).text
         )
         self._available = {table.name for table in tables}.difference(
             *unavailable_tables(topology, statuses, tables, up).values()

@@ -215,6 +215,7 @@ class Run:
         for name in TABLES:
             self._probe(f"{name} read on {where}", probes.read, client, name)
             self._probe(f"{name} listing on {where}", probes.list_keys, client, name)
+        self._probe(f"fallback read on {where}", probes.read, client, "sloppy", True)
         self._probe(f"GetItem on {where}", probes.get_item, client)
         self._probe(f"ListTables on {where}", probes.list_tables, client)
 

@@ -1,4 +1,4 @@
-"""A program that writes to the table ``carts`` in many ways, and knows what the table must hold."""
+"""A shop that puts, deletes and transacts in three tables, and knows what they must hold."""
 
 import threading
 import time
@@ -6,11 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from random import Random
 
-from tests.support.fakes.dynamodb import index, table
-from tests.support.migration.aws import REGION
+from botocore.exceptions import BotoCoreError, ClientError
 
-TABLE, BUCKET = "carts", "my-exports"
-KEYS = 60
+from tests.support.fakes.dynamodb import index, table
+from tests.support.waiting import wait_until
+
+TABLES = ("carts", "orders", "stock")
+KEYS = 40
+TIMEOUT_SECONDS = 180
 
 
 def key_of(number):
@@ -18,27 +21,27 @@ def key_of(number):
 
 
 class Application:
-    def __init__(self, seed=0):
-        self.expected = {}  # The items that do not expire, by their numbers.
+    def __init__(self):
+        self.ledger = {name: {} for name in TABLES}  # The items of each table, by their numbers.
         self.writes = 0
-        self._random = Random(seed)
+        self._random = Random(0)
 
-    def install(self, aws):
-        """Create the bucket and the table, with some items."""
-        with aws.client("s3") as s3:
-            s3.create_bucket(
-                Bucket=BUCKET, CreateBucketConfiguration={"LocationConstraint": REGION}
-            )
-        with aws.client("dynamodb") as client:
+    def install(self, client):
+        """Create the tables, with an index, a time to live, a backup and some items."""
+        for name in TABLES:
             indexes = [index("by-state", "state")]
             client.create_table(
-                **table(TABLE, "user line:B", "state", GlobalSecondaryIndexes=indexes)
+                **table(name, "user line:B", "state", GlobalSecondaryIndexes=indexes)
             )
-            expiry = {"Enabled": True, "AttributeName": "expires"}
-            client.update_time_to_live(TableName=TABLE, TimeToLiveSpecification=expiry)
-            for number in range(KEYS):
-                self.expected[number] = self._item(number)
-                client.put_item(TableName=TABLE, Item=self.expected[number])
+            for number in range(0, KEYS, 2):
+                self.ledger[name][number] = self._item(number)
+                client.put_item(TableName=name, Item=self.ledger[name][number])
+        expiry = {"Enabled": True, "AttributeName": "expires"}
+        client.update_time_to_live(TableName="carts", TimeToLiveSpecification=expiry)
+        client.update_continuous_backups(
+            TableName="orders",
+            PointInTimeRecoverySpecification={"PointInTimeRecoveryEnabled": True},
+        )
 
     def _item(self, number):
         data = self._random.randbytes(5)
@@ -52,37 +55,25 @@ class Application:
         }
 
     def write(self, client):
-        first, second = self._random.sample(range(KEYS), 2)
-        item, kind = self._item(first), self.writes % 5
-        if kind == 0:
-            client.delete_item(TableName=TABLE, Key=key_of(first))
-            self.expected.pop(first, None)
-        elif kind == 1:
-            put, delete = {"Item": item}, {"Key": key_of(second)}
-            client.transact_write_items(
-                TransactItems=[
-                    {"Put": put | {"TableName": TABLE}},
-                    {"Delete": delete | {"TableName": TABLE}},
-                ]
-            )
-            self.expected[first] = item
-            self.expected.pop(second, None)
-        elif kind == 2:
-            tags = {"SS": [f"tag {self.writes}"]}
-            client.update_item(
-                TableName=TABLE,
-                Key=key_of(first),
-                UpdateExpression="SET tags = :tags",
-                ExpressionAttributeValues={":tags": tags},
-            )
-            self.expected[first] = self.expected.get(first, key_of(first)) | {"tags": tags}
-        elif kind == 3:
-            soon = {"expires": {"N": str(int(time.time()) + 2)}}
-            client.put_item(TableName=TABLE, Item=self._item(KEYS + first) | soon)
+        number, name = self._random.randrange(KEYS), self._random.choice(TABLES)
+        item, key = self._item(number), key_of(number)
+        if self.writes % 4 == 0:
+            _repeat(client.delete_item, TableName=name, Key=key)
+            self.ledger[name].pop(number, None)
+        elif self.writes % 8 == 1:  # A checkout.
+            writes = [{"Put": {"TableName": name, "Item": item}} for name in ("orders", "stock")]
+            writes.append({"Delete": {"TableName": "carts", "Key": key}})
+            _repeat(client.transact_write_items, TransactItems=writes)
+            self.ledger["orders"][number] = self.ledger["stock"][number] = item
+            self.ledger["carts"].pop(number, None)
         else:
-            client.put_item(TableName=TABLE, Item=item)
-            self.expected[first] = item
+            _repeat(client.put_item, TableName=name, Item=item)
+            self.ledger[name][number] = item
         self.writes += 1
+
+    def wait_for_writes(self):
+        wanted = self.writes + 8
+        wait_until(lambda: self.writes >= wanted, "the application is stuck", TIMEOUT_SECONDS)
 
     @contextmanager
     def running(self, client):
@@ -90,7 +81,7 @@ class Application:
         stop = threading.Event()
 
         def write():
-            while not stop.wait(0.2):
+            while not stop.wait(0.1):
                 self.write(client)
 
         with ThreadPoolExecutor(1) as threads:
@@ -102,9 +93,21 @@ class Application:
             writer.result()
 
     def check(self, client):
-        """Check a table and its index, apart from the items that expire soon."""
-        for options in ({}, {"IndexName": "by-state"}):
-            pages = client.get_paginator("scan").paginate(TableName=TABLE, **options)
-            items = {item["line"]["B"][2]: item for page in pages for item in page["Items"]}
-            wanted = {at: one for at, one in self.expected.items() if not options or "state" in one}
-            assert {number: item for number, item in items.items() if number < KEYS} == wanted
+        """Check that each table and its index have exactly the items of the ledger."""
+        for name in TABLES:
+            for options in ({}, {"IndexName": "by-state"}):
+                pages = client.get_paginator("scan").paginate(TableName=name, **options)
+                items = {item["line"]["B"][2]: item for page in pages for item in page["Items"]}
+                assert items == self.ledger[name], name
+
+
+def _repeat(call, **request):
+    """Repeat a write until it is acknowledged, because a node may be down."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            return call(**request)
+        except (BotoCoreError, ClientError):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)

@@ -28,6 +28,7 @@ from kvorum.local.child_processes import LocalCluster
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
 from tests.support.network.hosts import Hosts
+from tests.support.processes.cluster import ON_DISK
 from tests.support.processes.traffic import Program, Request
 from tests.support.replica_comparison import Wanted
 from tests.support.waiting import FairClock, Stopwatch, wait_until
@@ -231,7 +232,7 @@ def network_cluster(
             members, n, 64, os.urandom(ENTROPY_BYTES), default_durability=Durability.ONE
         )
         options = ["--allow-insecure-network"]
-        with NetworkCluster(topology, Path(temporary), "lmdb", options) as cluster:
+        with NetworkCluster(topology, Path(temporary), ON_DISK, options) as cluster:
             cluster.enter(hosts)
             cluster.start()
             try:

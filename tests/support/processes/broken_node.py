@@ -22,6 +22,7 @@ from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.storage import store
+from kvorum.storage.migrations.chunks import Progress
 from kvorum.storage.wal import WalSyncTicket
 
 ROOT = Path(__file__).parents[3]
@@ -99,6 +100,18 @@ def use_small_shards() -> None:
     shard_order.SHARD_PARTITIONS = 2
 
 
+def convert_forever() -> None:
+    """Stop a conversion at its first commit, as if the store were very large."""
+    on_written = Progress.on_written
+
+    def stuck(self: Progress, rows: int) -> None:
+        on_written(self, rows)
+        while rows:
+            time.sleep(1)
+
+    Progress.on_written = stuck
+
+
 BREAKS: dict[str, Callable[[], None]] = {
     each.__name__: each
     for each in (
@@ -109,6 +122,7 @@ BREAKS: dict[str, Callable[[], None]] = {
         fail_on_two_keys,
         fail_in_key_listings,
         replay_wal_forever,
+        convert_forever,
         poll_certificate_often,
         use_small_shards,
     )

@@ -1,6 +1,6 @@
 """Clusters of real node processes for tests, on free ports and in a temporary directory.
 
-    with running_cluster(engine="lmdb") as cluster:
+    with running_cluster(engine=ON_DISK) as cluster:
         cluster.processes["b"].kill()
         with kvorum.connect(cluster.addresses) as client:
             ...
@@ -22,12 +22,16 @@ from kvorum.client.sync_client import Client
 from kvorum.local.child_processes import LocalCluster, NodeProcess
 from kvorum.local.node_failure import NodeFailed
 from kvorum.model.quorum import Durability
+from kvorum.server.disk.engine_registry import development_engine
 from kvorum.testing.processes import running, start_again
 from kvorum.wire.messages import StatusAnswer
 from tests.support import leaks
 from tests.support.waiting import wait_until
 
 KVORUM: Final = (sys.executable, "-m", "kvorum")
+
+# The engine for tests that need durable nodes, but no particular engine.
+ON_DISK = development_engine()
 
 
 class RunningCluster(LocalCluster):
@@ -64,17 +68,6 @@ class RunningCluster(LocalCluster):
             wait_until(
                 lambda: _believed_alive(client),
                 "a restarted node is not considered alive by its peers",
-            )
-
-    def convert_layout(self, layout: str) -> None:
-        """Convert all nodes that have layouts, and wait until they have finished."""
-        with self.connect(timeout_seconds=60) as client:
-            names = [name for name in self.processes if client.status(name).layout]
-            for name in names:
-                client.convert_layout(name, layout)
-            wait_until(
-                lambda: all(client.status(name).converted_percent < 0 for name in names),
-                f"the conversion to the {layout} layout does not finish",
             )
 
     def http_url(self, name: str) -> str:

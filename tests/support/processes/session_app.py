@@ -25,6 +25,7 @@ def django_view(request):
 
 
 flask_site = flask.Flask(__name__)
+flask_site.secret_key = "secret"
 flask_site.session_interface = Sessions()
 flask_site.add_url_rule("/flask", "visit", lambda: count_visit(flask.session, flask.session.renew))
 

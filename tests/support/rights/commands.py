@@ -7,7 +7,6 @@ from itertools import count
 from pathlib import Path
 
 from kvorum.cli.framework.registry import NAMES, Command
-from kvorum.storage.stored_keys import NEW_CLUSTER_LAYOUT
 from kvorum.wire.messages.consumers import ConsumerOpen
 from tests.support.command_line import CommandResult, kvorum
 from tests.support.processes.cluster import KVORUM
@@ -132,8 +131,6 @@ _CASES = [
     _command("aside discard", Need.CLUSTER, "--all --yes"),
     # Without a warning to clear, this only reads the status.
     _command("clear-rollback", Need.MONITOR, "a"),
-    # Without a node to convert, this only reads the status. ``LayoutChange`` has its own case.
-    _command("convert-layout", Need.MONITOR, f"--to {NEW_CLUSTER_LAYOUT}"),
     _command("set-node", Need.CLUSTER, "a --zone {new}"),
     # Without replicas to move, this only reads the topology. ``SpreadQuery`` has its own case.
     _command("spread", Need.LOGIN),

@@ -7,6 +7,7 @@ from uuid import uuid4
 
 from kvorum.api.admin import routes as admin_routes
 from kvorum.api.rest import routes, url_parsing
+from kvorum.client.dynamodb import DynamoRequest
 from tests.support.rights.case import Case, Need, Response, Result
 from tests.support.rights.teams import disposable, with_record
 
@@ -90,6 +91,17 @@ def _item_edit(table, given):
     return {"table": table.name, "before": json.dumps(item), "after": json.dumps(edited)}
 
 
+def _item_context(root, table):
+    """Give the first team's table the item "w", and return its context."""
+    if not table.is_own:
+        return "AAAA"
+    item = {"id": {"S": "w"}, "at": {"S": "1"}}
+    put = {"TableName": table.name.removeprefix("dynamodb."), "Item": item}
+    assert root.client.runtime.run(DynamoRequest("PutItem", put, uuid4().hex)).status == 200
+    found = _send(root, "admin", "GET", f"/api/records?table={table.name}&key=w").document
+    return found["records"][0]["context"]
+
+
 def _batch(**operation):
     return {"requests": [operation]}
 
@@ -165,5 +177,12 @@ _CASES = [
         given=_counter,
     ),
     _route("admin POST /api/item", Need.WRITE, body=_item_edit, **DYNAMODB),
+    _route(
+        "admin POST /api/item/delete",
+        Need.WRITE,
+        body=lambda t, seen: {"table": t.name, "key": "w", "sort_key": "1", "context": seen},
+        given=_item_context,
+        **DYNAMODB,
+    ),
 ]
 CASES = {name: case for cases in _CASES for name, case in cases.items()}

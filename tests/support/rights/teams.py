@@ -31,7 +31,7 @@ from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from tests.support.fakes.dynamodb import index
 from tests.support.fakes.dynamodb import table as table_definition
 from tests.support.fakes.vectors import numbers, vector_index
-from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.rights.case import Response, Result
 
 SECRET = "salary"
@@ -240,7 +240,7 @@ def two_teams(folder: Path) -> Iterator[Teams]:
     make_file(file := str(folder / "cluster.pem"))
     ports = {"admin": True, "http": True, "dynamodb": True}
     with (
-        running_cluster(1, "lmdb", partitions=4, secure=file, **ports) as cluster,
+        running_cluster(1, ON_DISK, partitions=4, secure=file, **ports) as cluster,
         ExitStack() as stack,
     ):
         yield Teams(cluster, stack)

@@ -10,13 +10,13 @@ import django
 from django.apps import apps
 from django.conf import settings as django_settings
 from django.contrib import auth
+from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.handlers.wsgi import WSGIHandler, WSGIRequest
 from django.db import connection
 from django.http import HttpResponse
 from django.middleware import csrf
 from django.urls import path
 from django.utils import timezone
-from django.utils.module_loading import import_string
 
 from tests.support.session_comparison.browser import COOKIE, HOST, Browser, finish_view
 from tests.support.session_comparison.sequences import DEVICE_USER, FIELDS, LIFETIME_SECONDS, USERS
@@ -27,14 +27,13 @@ NAMES = (*USERS, DEVICE_USER)  # A user's index is the primary key.
 
 @dataclass(frozen=True)
 class Settings:
-    kvorum_middleware: bool
     save_every_request: bool
     expire_at_browser_close: bool
     csrf_in_session: bool
 
 
 def draw_settings(random: Random) -> Settings:
-    return Settings(*(random.random() < share for share in (0.7, 0.4, 0.3, 0.4)))
+    return Settings(*(random.random() < share for share in (0.4, 0.3, 0.4)))
 
 
 class Users:
@@ -101,21 +100,18 @@ with connection.schema_editor() as editor:
 class Site:
     def __init__(self, settings: Settings, uses_kvorum: bool) -> None:
         """Django's settings are global, so only sites with equal ``settings`` can take turns."""
-        engine, module = "django.contrib.sessions.backends.db", "django.contrib.sessions.middleware"
-        if uses_kvorum:
-            engine = "kvorum.sessions.django"
-            module = engine if settings.kvorum_middleware else module
+        engine = "kvorum.sessions.django" if uses_kvorum else "django.contrib.sessions.backends.db"
         django_settings.SESSION_ENGINE = engine
         django_settings.SESSION_SAVE_EVERY_REQUEST = settings.save_every_request
         django_settings.SESSION_EXPIRE_AT_BROWSER_CLOSE = settings.expire_at_browser_close
         django_settings.CSRF_USE_SESSIONS = settings.csrf_in_session
         django_settings.MIDDLEWARE = [
-            f"{module}.SessionMiddleware",
+            "django.contrib.sessions.middleware.SessionMiddleware",
             "django.middleware.csrf.CsrfViewMiddleware",
             "django.contrib.auth.middleware.AuthenticationMiddleware",
         ]
         self.wsgi = WSGIHandler()
-        self._sessions = import_string(f"{module}.SessionMiddleware")(view)
+        self._sessions = SessionMiddleware(view)
         self._csrf = csrf.CsrfViewMiddleware(view)
 
     def peek(self, environ: dict[str, Any]) -> dict[str, Any]:

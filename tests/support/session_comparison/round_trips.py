@@ -21,7 +21,7 @@ def sites() -> Iterator[tuple[Any, Any]]:
     for login, permanent in product(flask_site.USER_FIELDS, ("never", "at login", "always")):
         yield flask_site, flask_site.Settings(login, permanent, True, True)
     for save_every_request, csrf_in_session in product((False, True), repeat=2):
-        yield django_site, django_site.Settings(True, save_every_request, False, csrf_in_session)
+        yield django_site, django_site.Settings(save_every_request, False, csrf_in_session)
 
 
 def count_round_trips(cluster: Cluster) -> Iterator[tuple[str, int]]:

@@ -16,7 +16,7 @@ from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from tests.cluster.test_rebalancing import wait_until_settled
 from tests.support.damage.faults import damage_a_file, read_files
 from tests.support.damage.healing import Healing, paused, refills_of
-from tests.support.processes.cluster import NodeFailed, NodeProcess, RunningCluster
+from tests.support.processes.cluster import ON_DISK, NodeFailed, NodeProcess, RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.processes.shim import Shim
 from tests.support.soak.journal import TIMEOUT_SECONDS, Journal
@@ -62,7 +62,7 @@ def secure_cluster(folder: Path, nodes: int, cluster_file: Path) -> Iterator[Run
     members = tuple(Member(at + 1, node_name(at), HOST, port) for at, port in enumerate(native))
     topology = make_topology(members, 3, PARTITIONS, os.urandom(ENTROPY_BYTES))
     options = ["--config", str(settings)]
-    with RunningCluster(topology, folder, "lmdb", options, ports, str(cluster_file)) as cluster:
+    with RunningCluster(topology, folder, ON_DISK, options, ports, str(cluster_file)) as cluster:
         cluster.start()
         wait_until_ready(cluster)
         yield cluster

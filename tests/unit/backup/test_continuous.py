@@ -25,6 +25,7 @@ from kvorum.backup.stores.folder import FolderStore
 from kvorum.backup.undo.changes import Scope, changes_between
 from kvorum.errors import InUse
 from kvorum.features.backup.log_server import LogServer
+from kvorum.features.backup.reader import BackupReader
 from kvorum.simulator.faults.membership_changes import add_member, declare_lost
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
@@ -457,6 +458,7 @@ def test_service_prunes_and_reports_the_new_earliest_time(cluster, tmp_path):
     [period] = backup.timeline().periods()
     assert first < period.start < backup.now() - 10 * SECOND
     assert backup.client.status("a").restorable.earliest > first.timestamp()
+    assert cluster._machine("a").process.node.feature(BackupReader).restorable.keep_seconds == 10
     assert refusal(backup, first).cause is GapCause.BEFORE_FIRST
     assert not backup.failures
 

@@ -39,7 +39,7 @@ def test_tools_wait_for_a_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_trigger_waits_for_a_rate_limit() -> None:
-    client, stop = Mock(), Event()
+    client, stop = Mock(**{"runtime.timeout_us": 10_000_000, "runtime.now": lambda: 0}), Event()
     Pacing(client, stop).despite_outages(Mock(side_effect=[Throttled("", 9000), None]))
     client.runtime.idle_unless.assert_called_once_with(stop, 9_000_000)
 

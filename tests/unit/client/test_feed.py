@@ -5,7 +5,7 @@ import copy
 import dataclasses
 import gc
 import pickle
-from collections.abc import AsyncGenerator, Generator
+from collections.abc import AsyncIterator
 from contextlib import closing
 from itertools import islice
 
@@ -185,7 +185,7 @@ def test_feed_timeout_does_not_treat_unreachable_partitions_as_fully_read():
         client.create_table("jobs", resolution="atomic")
         feed = client.table("jobs").changes(timeout_seconds=1)
         cluster.kill("bcde")
-        with pytest.raises(kvorum.QuorumNotMet, match="no reachable replica"):
+        with pytest.raises(kvorum.QuorumNotMet, match="more changes"):
             next(feed)
 
 
@@ -217,16 +217,6 @@ def test_feed_starts_when_it_is_created_rather_than_when_it_is_first_read(cluste
     jobs["job"] = "after"
     cluster.sleep(1)
     assert [change.value for change in feed] == ["after"]
-
-
-def test_change_feed_supports_the_python_generator_protocol(jobs):
-    fill(jobs)
-    feed = jobs.changes("worker")
-    assert isinstance(feed, Generator)
-    assert feed.send(None).value == 0
-    with pytest.raises(KeyError):
-        feed.throw(KeyError())
-    assert list(feed) == []
 
 
 # Values.
@@ -295,7 +285,7 @@ def test_async_feed_starts_before_later_requests_of_its_client(cluster):
         # With a paused node, starting the feed takes longer than a write.
         cluster.pause("a", at_once=True)
         feed = jobs.changes(timeout_seconds=1)
-        assert isinstance(feed, AsyncGenerator)
+        assert isinstance(feed, AsyncIterator)
         await jobs.set_many({str(number): number for number in range(20)})
         cluster.start("a")
         return sorted([change.value async for change in feed])

@@ -48,7 +48,6 @@ CALLS: dict[str, Callable[[kvorum.Client], object]] = {
         client.runtime.run(DynamoRequest("DeleteTable", {"TableName": "items"}, "call-1")), "items"
     ),
     "JoinQuery": lambda client: client.add_member("d", "d.test:7000"),
-    "LayoutChange": lambda client: client.convert_layout("a", "table"),
     "MemberChange": lambda client: client.change_member("c", "set", weight=2),
     "OptionsRestore": sending(OptionsRestore(0, "old", {}), TableAnswer),
     "RecoverQuery": lambda client: client.recover_topology(["b", "c"]),
@@ -58,7 +57,7 @@ CALLS: dict[str, Callable[[kvorum.Client], object]] = {
     "TableCreate": lambda client: client.create_table("new"),
     "TableDrop": lambda client: client.drop_table("old"),
     "TableSet": lambda client: client.set_table("old", w=3),
-    "TraceQuery": lambda client: client.trace("old", "key", value=b"value"),
+    "TraceQuery": lambda client: client.trace("old", "key", value=b"value", context=None),
     "UserChange": sending(UserChange(0, "", "restore"), UserAnswer),
 }
 COMMANDS = [

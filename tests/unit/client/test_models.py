@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Generic, TypeVar
+from enum import Enum
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -172,8 +173,9 @@ class Ambiguous:
 @pytest.mark.parametrize(
     ("values", "text"),
     [
-        (dict, "values=dict: must be kvorum.TEXT"),
-        (list[DataOrder], "values=list: must be kvorum.TEXT"),
+        (object, "values=object: must be kvorum.TEXT"),
+        (int | None, "must be kvorum.TEXT"),
+        (list[Ambiguous], "cannot be stored as JSON"),
         (Page([]), "not an instance of Page"),
         (Undefined, "cannot be stored as JSON.*Missing"),
         (Ambiguous, "cannot be stored as JSON"),
@@ -267,3 +269,68 @@ def test_unchanged_value_is_written_even_if_it_does_not_compare_equal(client):
     readings["a"] = Reading(Decimal("NaN"), repeated_hour)
     assert readings["a"].level.is_nan()
     assert readings["a"].at.timestamp() == repeated_hour.timestamp()
+
+
+class Address(TypedDict):
+    city: str
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+class Color(Enum):
+    RED = "red"
+
+
+@pytest.mark.parametrize(
+    ("values", "valid", "invalid"),
+    [
+        (int, 10**30, True),
+        (int, -3, 1.0),
+        (float, 0.1, float("nan")),
+        (float, 3, "3"),
+        (bool, False, 0),
+        (str, "ü", b"a"),
+        (bytes, b"\xff", "a"),
+        (Decimal, Decimal("0.10000000000000000001"), Decimal("NaN")),
+        (datetime, NOON, NOON.date()),
+        (Color, Color.RED, "red"),
+        (dict, {"a": [1]}, {1: 2}),
+        (dict[int, str], {1: "a"}, {"a": 1}),
+        (set[str], {"a", "b"}, ["a"]),
+        (tuple[int, str], (1, "a"), (1, 2)),
+        (Address, {"city": "Oslo"}, {"city": "Oslo", "zip": 1}),
+        (Point, Point(1, 2), Point(1, "2")),
+        (list[DataOrder], [DataOrder(Decimal(1), NOON)], [{"total": 1}]),
+        (dict[str, list[PydanticOrder]], {"a": [PydanticOrder(total=1, placed=NOON)]}, {"a": [1]}),
+    ],
+    # The text of a set depends on the hash seed, and parallel workers must collect the same names.
+    ids=lambda value: str(sorted(value) if isinstance(value, set) else value),
+)
+def test_standard_type_is_read_back_and_validated(client, values: Any, valid: Any, invalid: Any):
+    table = client.table("default", values=values)
+    table["typed"] = valid
+    with pytest.raises(kvorum.BadRequest):
+        table["typed"] = invalid
+    assert table["typed"] == valid
+
+
+@pytest.mark.parametrize("values", [int, float, Decimal])
+def test_number_type_works_with_add_and_update(client, values: Any):
+    client.create_table("stock", resolution="atomic")
+    stock = client.table("stock", values=values)
+    stock["lamp"] = values(5)
+    total = stock.add("lamp", -1).value
+    assert (total, type(total)) == (4, values)
+    assert stock.update("lamp", lambda found: 2 * found[0]).value == 8
+
+
+def test_fraction_is_not_added_to_an_integer(client):
+    client.create_table("stock", resolution="atomic")
+    stock = client.table("stock", values=int)
+    stock["lamp"] = 5
+    with pytest.raises(kvorum.BadRequest):
+        stock.add("lamp", 0.5)
+    assert stock["lamp"] == 5

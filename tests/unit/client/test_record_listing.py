@@ -104,7 +104,9 @@ def test_page_returns_what_a_get_returns(cluster, rounds, kind):
             elif kind == "counter":
                 client.counters(kind)[key].add(number)
             else:
-                table.put(name, b"%d" % number, sort_key=sort_key, content_type="text/plain")
+                table.put(
+                    name, b"%d" % number, context=None, sort_key=sort_key, content_type="text/plain"
+                )
     # A single element must not be mistaken for a plain value.
     if kind == "set":
         client.sets(kind)["z"].add("1")

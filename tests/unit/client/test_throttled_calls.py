@@ -46,7 +46,8 @@ def test_throttled_put_is_not_resent_over_a_later_put_of_its_key(client, monkeyp
     table = limited(client, requests=1000)
     refusals = iter([kvorum.Throttled("over the limit", 1)])
     monkeypatch.setattr(RateLimiter, "count", lambda *_: next(refusals, None))
-    first, _ = table.put_many([("k", b"first"), ("k", b"second")], return_exceptions=True)
+    blind = [("k", b"first", None), ("k", b"second", None)]
+    first, _ = table.put_many(blind, return_exceptions=True)
     assert isinstance(first, kvorum.Throttled)
     assert table.get("k").value == b"second"
 

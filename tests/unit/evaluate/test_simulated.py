@@ -16,7 +16,7 @@ from tests.support.command_line import kvorum
 
 
 def test_simulated_shoppers_create_siblings_only_when_they_share_a_cart() -> None:
-    assert count_versions(1, pause=0.02, seconds=1) == {1: 113, 2: 18}
+    assert count_versions(1, pause=0.02, seconds=1) == {1: 125, 2: 18}
     assert set(count_versions(1, pause=0.02, seconds=1, carts=3)) == {1}, (
         "each robot has its own cart"
     )

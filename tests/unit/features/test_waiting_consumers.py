@@ -166,7 +166,8 @@ def test_idle_consumer_does_not_poll_the_nodes(resolution):
         with spy(PeerQueries, "ask") as queries:
             assert next(changes, None) is None
         # All nodes are searched once after the last write, and again before the consumer gives up.
-        assert len(searched_members(queries)) <= 4 * 8
+        # Confirming the end with a majority then takes up to two more rounds.
+        assert len(searched_members(queries)) <= (4 + 2) * 8
         assert sum(isinstance(call.args[2], StampQuery) for call in queries.call_args_list) <= 3 * 8
 
 

@@ -13,7 +13,8 @@ def files_after_job(api: FakeApi, *claims: str) -> dict[str, str]:
     for claim in claims:
         api.add(f"persistentvolumeclaims/{claim}")
     bootstrap(api, "db", 3, 16, ["app"])
-    return api.get("secrets/db-cluster")["data"] | api.get("secrets/db-user-app")["data"]
+    assert api.find("secrets/db-user-app") is not None
+    return api.get("secrets/db-cluster")["data"]
 
 
 def test_keys_never_change_and_the_topology_changes_only_without_volumes() -> None:

@@ -21,14 +21,9 @@ def test_one_record_is_enough(survivor: str) -> None:
     assert not has_started(api, "db-0", b"other")
 
 
-def test_manifests_without_access_to_claims_use_the_lease() -> None:
-    api = FakeApi()
-    api.objects |= dict.fromkeys(CLAIMS, 403)
-    mark_started(api, "db-0", b"id", "")
-    assert has_started(api, "db-1", b"id")
-
-
-@pytest.mark.parametrize(("path", "status"), [("leases/db", 403), (CLAIMS[1], 503)])
+@pytest.mark.parametrize(
+    ("path", "status"), [("leases/db", 403), (CLAIMS[0], 403), (CLAIMS[1], 503)]
+)
 def test_unreadable_record_does_not_count_as_missing(path: str, status: int) -> None:
     api = FakeApi()
     api.objects[path] = status

@@ -44,16 +44,6 @@ def test_job_keeps_a_concurrent_change_of_the_size(monkeypatch: pytest.MonkeyPat
     assert api.get(PATH)["spec"]["replicas"] == 9
 
 
-def test_job_undoes_a_reset_by_kubectl_only_at_the_first_upgrade() -> None:
-    api = FakeApi()
-    for ordinal in range(5):
-        api.add(f"pods/db-{ordinal}")
-    for record, expected in (({}, 5), ({APPLIED: "3"}, 1)):
-        api.add(PATH, {"replicas": 1}, generation=4, annotations={RENDERED: "3"} | record)
-        apply_replicas(api, "db", 3, is_autoscaled=False, by_helm=False)
-        assert api.get(PATH)["spec"]["replicas"] == expected
-
-
 @pytest.mark.parametrize(
     ("owner", "expected"),
     [

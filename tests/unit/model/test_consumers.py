@@ -62,10 +62,10 @@ def test_stored_formats_do_not_change() -> None:
     assert table == "@consumer/7461626c65206964/search/0/receipts"
     assert internal_table_id(bytes(16), table).hex() == "89b3bfc9690c3a16"
     assert state_digest([value(1), value(2, bytes(33))]).hex() == "7f70e147bd50f7f2"
-    assert (
-        msgspec.msgpack.encode(lease).hex()
-        == "97c408776f726b657220310908079192c4036b6579c404736f727406c3"
-    )
+    fields = "c408776f726b657220310908079192c4036b6579c404736f727406c3"
+    assert msgspec.msgpack.decode(bytes.fromhex(f"97{fields}"), type=Lease) == lease
+    lease.footprint, lease.loss = b"disks", "why"
+    assert msgspec.msgpack.encode(lease).hex() == f"99{fields}c4056469736b73a3776879"
     assert receipt_record(NO_VALUE, 3, 1_000, 10).hex() == (
         "0103000000000100726563656970740000000000000000010300000000000000"
         "fc8a930300000000e80300000000000000000000000000000000000000000000"

@@ -50,7 +50,7 @@ def test_table_comparison_ignores_table_id_and_version() -> None:
 def test_table_comparison_describes_each_differing_setting() -> None:
     other = replace(CARTS, r=1, resolution=Resolution.LWW, durability=Durability.ALL)
     assert difference(CARTS, other) == (
-        "r is 2, not 1, resolution is siblings, not lww, durability is one, not all"
+        "r is 2, not 1, resolution is siblings, not lww, durability is quorum, not all"
     )
 
 

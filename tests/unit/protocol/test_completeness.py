@@ -13,7 +13,7 @@ from tests.support.fakes.recording import OneNode
 # A node also sends or receives these messages on behalf of its clients.
 RELAYED = {"ChangesQuery", "ChangesAnswer", "ControlRefused", "Progress"}
 # Handled by the features of the DynamoDB API, which the runtime adds to a node.
-TO_REAL_NODES = {"DynamoQuery", "VectorQuery", "VectorResponse"}
+TO_REAL_NODES = {"CutProbe", "CutReport", "DynamoQuery", "VectorQuery", "VectorResponse"}
 
 
 def test_client_decodes_every_message_that_is_declared_for_clients() -> None:

@@ -160,10 +160,6 @@ def change_member(client):
     client.change_member("c", "set", weight=2)
 
 
-def convert_layout(client):
-    client.convert_layout("c", "ring")
-
-
 def delete(client):
     client.table("default").delete(KEYS[0], client.table("default").set(KEYS[0], b"1").context)
 
@@ -187,7 +183,6 @@ FAILING_REQUESTS = [
     ("features.table_activity:ActivityAnswer", wait_for_write, InternalError),
     ("features.follow.catalog:Catalog.create", follow, OutcomeUnknown),
     ("features.follow.feature:CandidatesAnswer", follow, InternalError),
-    ("features.layout_conversion:LayoutChangeAccepted", convert_layout, OutcomeUnknown),
     (
         "features.rebalancing.controller:RebalanceController.on_request",
         change_member,

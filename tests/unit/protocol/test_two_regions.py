@@ -20,9 +20,10 @@ from kvorum.wire.batch_client import (
     NO_RECORD_CATCHING_UP,
     OP_GET,
     RANGE_CHUNK,
+    RECORD_INCOMPLETE,
     USE_LARGE_CONNECTION,
 )
-from kvorum.wire.client_frames import FORWARDED, TOMBSTONE
+from kvorum.wire.client_frames import FORWARDED, READ_FIRST, REPORT_READ, TOMBSTONE
 from kvorum.wire.messages.membership_changes import MoveProgressReport, RecoverQuery
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
@@ -156,6 +157,16 @@ def test_get_without_complete_local_replica_is_refused_during_network_partition(
     assert "no complete replica of the key yet" in harness.client.refused().text
 
 
+def test_put_without_complete_local_replica_goes_ahead_during_network_partition() -> None:
+    harness = after_first_seconds(OneNode(topology=TWO_REGIONS))
+    for member in REMOTE_PEERS:
+        harness.disconnect(member)
+    harness.put(flags=READ_FIRST | REPORT_READ, durability=0)
+    respond_catching_up(harness)
+    harness.accepts(LOCAL_PEERS[0])
+    assert harness.client.stored().partial_read
+
+
 def test_first_complete_replica_needs_every_region_since_its_last_loss() -> None:
     node = OneNode(topology=some_topology(3, 1, regions=("eu", "us", "asia"))).node
 
@@ -183,9 +194,7 @@ def test_get_is_refused_if_the_coordinator_catches_up_only_after_reading_its_rep
 
 
 def test_fallback_node_refuses_get_if_no_complete_replica_is_reachable() -> None:
-    """The owners have refused the get, and the fallback node cannot know why they
-    are incomplete.
-    """
+    """The fallback node cannot know whether the owners' missing data is in another region."""
     harness = after_first_seconds(OneNode(topology=some_topology(8, 2, regions=("eu", "us"))))
     for member in (2, 4, 6, 8):
         harness.disconnect(member)
@@ -193,7 +202,7 @@ def test_fallback_node_refuses_get_if_no_complete_replica_is_reachable() -> None
     harness.get(key=key, r=1, flags=FORWARDED)
     for member in (3, 5, 7):
         if harness.asked(member):
-            harness.answers(member, NO_RECORD_CATCHING_UP)
+            harness.answers(member, (RECORD_INCOMPLETE, b""))
     assert "no complete replica of the key yet" in harness.client.refused().text
 
 
@@ -308,7 +317,7 @@ def fallback_node_without_owners() -> tuple[OneNode, bytes]:
 
 def test_range_read_from_another_region_takes_one_round_trip() -> None:
     harness, key = fallback_node_without_owners()
-    harness.question(RangeQuery(5, DEFAULT_TABLE_ID, key, b"", None, False, 9, True, 1))
+    harness.question(RangeQuery(5, DEFAULT_TABLE_ID, key, b"", None, False, 9, True, 1, 1))
     assert not any(harness.asked(member) for member in (2, 4, 6, 8))
     (owner,) = [member for member in (2, 4, 6, 8) if harness.asked(member, large=True)]
     start = harness.key(key)

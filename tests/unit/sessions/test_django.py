@@ -5,7 +5,6 @@ Each test that uses ``site`` runs against every engine, with both the sync and t
 
 import asyncio
 import json
-import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta
 from importlib import import_module
@@ -23,6 +22,7 @@ from django.test import Client, override_settings
 from django.urls import path
 
 import kvorum
+from kvorum.sessions.tokens import key_of
 from kvorum.testing import Cluster
 from tests.unit.sessions.conftest import Clock
 
@@ -232,6 +232,22 @@ def test_clearing_expired_sessions_keeps_live_sessions(site: Site) -> None:
     assert site.fields(key) == {"user": "ann"}
 
 
+@pytest.mark.parametrize("engine_name", ["django.contrib.sessions.backends.db", KVORUM])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_session_needs_its_secret_key_or_a_save_during_the_rotation(storage, engine_name, is_async):
+    site = Site(engine_name, is_async)
+    active, idle = site.saved(user="ann"), site.saved(user="ben")
+    with override_settings(SECRET_KEY="new"):
+        assert site.fields(active) == {}
+    with override_settings(SECRET_KEY="new", SECRET_KEY_FALLBACKS=["unused", "secret"]):
+        assert site.fields(idle) == {"user": "ben"}
+        session = site.session(active)
+        site.do(session, "set", "visits", 1)
+        site.do(session, "save")
+    with override_settings(SECRET_KEY="new"):
+        assert (site.fields(active), site.fields(idle)) == ({"user": "ann", "visits": 1}, {})
+
+
 EXPIRIES: dict[str, tuple[Callable[[datetime], Any], int]] = {
     "none": (lambda now: None, COOKIE_AGE),
     "with the browser": (lambda now: 0, COOKIE_AGE),
@@ -416,7 +432,7 @@ def test_session_table_is_configurable(kvorum_site: Site) -> None:
         assert kvorum_site.fields(key) == {"user": "ann"}
     assert kvorum_site.fields(key) == {}
     with kvorum.connect() as client:
-        assert client.table("shop_sessions").get(key)
+        assert client.table("shop_sessions").get(key_of(key))
 
 
 class Serializer:
@@ -442,7 +458,7 @@ def test_undecodable_session_is_logged_and_treated_as_empty(
 ) -> None:
     key = kvorum_site.saved(user="ann")
     with kvorum.connect() as client:
-        client.maps("django_sessions", values=kvorum.TEXT)[key]["user"] = "{"
+        client.maps("django_sessions", values=kvorum.TEXT)[key_of(key)]["user"] = "{"
     assert kvorum_site.fields(key) == {}
     assert "a session cannot be read" in caplog.text
     session = kvorum_site.session(key)
@@ -459,26 +475,24 @@ def test_each_test_cluster_has_separate_sessions(kvorum_site: Site) -> None:
     assert kvorum_site.fields(key) == {"user": "ann"}
 
 
-def test_sessions_saved_by_earlier_releases_remain_usable(
-    kvorum_site: Site, django_clock: Clock
-) -> None:
-    """Those sessions store the time of the last save in whole seconds, and use the table's TTL."""
-    kvorum_site.saved(user="ben")  # The first session creates the table.
-    with kvorum.connect() as client:
-        sessions = client.maps("django_sessions")
-        sessions["earlierrelease"].update(user="ann", cart={"ü": 1}, _saved=int(time.time()))
-        assert kvorum_site.fields("earlierrelease") == {"user": "ann", "cart": {"ü": 1}}
-        session = kvorum_site.session("earlierrelease")
-        session["visits"] = 1
+def test_table_contains_no_usable_session_key(kvorum_site: Site) -> None:
+    with override_settings(SESSION_KVORUM_TABLE="listed"), kvorum.connect() as client:
+        token = kvorum_site.saved(user="ann")
+        [key] = map(bytes.decode, client.table("listed").keys())
+        assert token not in repr((key, client.maps("listed")[key].read()))
+        assert kvorum_site.fields(key) == {}
+
+
+def test_session_of_another_secret_key_cannot_be_taken_over_by_saving(kvorum_site: Site) -> None:
+    key = kvorum_site.saved(user="ann")
+    with override_settings(SECRET_KEY="another"):
+        with pytest.raises(CreateError):
+            kvorum_site.session(key).save(must_create=True)
+        session = kvorum_site.session(key)
+        session.clear()
         session.save()
-        assert kvorum_site.fields("earlierrelease") == {
-            "user": "ann",
-            "cart": {"ü": 1},
-            "visits": 1,
-        }
-        sessions["earlierrelease"].clear()
-        sessions["longago"].update(user="ann", _saved=int(time.time()) - COOKIE_AGE)
-        assert kvorum_site.fields("longago") == {}
+        assert session.session_key != key
+    assert kvorum_site.fields(key) == {"user": "ann"}
 
 
 @pytest.mark.parametrize("key", ["x" * 100, "x" * 3000, "ü" * 32], ids=["long", "huge", "umlauts"])

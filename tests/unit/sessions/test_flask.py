@@ -97,6 +97,7 @@ def test_fields_persist_to_the_next_request(app: flask.Flask) -> None:
         " t": {" t": 1},
         "_saved": "_saved",
         "__saved_first": 1,
+        "_saved_by": {"removed_at": 1},
         "saved": 2,
     }
     browser = Browser(app)
@@ -206,6 +207,37 @@ def test_cookie_attributes_follow_the_configuration(app: flask.Flask) -> None:
             attributes
         )
         assert "HttpOnly" not in attributes
+
+
+def test_session_is_invalid_in_an_application_with_another_secret_key(app: flask.Flask) -> None:
+    payroll = make_app(app.session_interface)
+    payroll.secret_key = b"another secret"
+    browser, visitor = Browser(app), Browser(payroll)
+    browser.request(write(user_id=1))
+    visitor.client.set_cookie("session", browser.token)
+    assert visitor.fields() == {}
+    visitor.request(write(visits=1))
+    assert (browser.fields(), visitor.fields()) == ({"user_id": 1}, {"visits": 1})
+    browser.client.set_cookie("session", visitor.token)
+    assert browser.fields() == {}
+
+
+def test_only_sessions_saved_during_a_rotation_outlast_the_old_secret_key(app: flask.Flask) -> None:
+    active, idle = Browser(app), Browser(app)
+    for browser in (active, idle):
+        browser.request(write(user_id=1))
+    app.config |= {"SECRET_KEY": "new", "SECRET_KEY_FALLBACKS": ["unused", "secret"]}
+    assert idle.fields() == {"user_id": 1}
+    active.request(write(visits=1))
+    app.config["SECRET_KEY_FALLBACKS"] = None
+    assert (active.fields(), idle.fields()) == ({"user_id": 1, "visits": 1}, {})
+
+
+def test_application_without_a_secret_key_cannot_change_the_session(app: flask.Flask) -> None:
+    app.secret_key, app.testing = None, True
+    assert Browser(app).fields() == {}
+    with pytest.raises(RuntimeError, match="secret key"):
+        Browser(app).request(write(visits=1))
 
 
 # Behavior that is specific to sessions in kvorum.
@@ -337,3 +369,30 @@ def test_session_can_have_thousands_of_fields(shop: flask.Flask) -> None:
     cart = {str(product): 1 for product in range(3000)}
     browser.request(write(**cart))
     assert browser.fields() == cart
+
+
+def test_table_contains_no_usable_token(cluster: Cluster) -> None:
+    browser, tokens = Browser(make_app(Sessions(table="listed"))), set()
+    for view in (write(visits=1), write(user_id=1), write(user_id=2)):
+        browser.request(view)
+        tokens.add(browser.token)
+    with kvorum.connect() as client:
+        keys = list(map(bytes.decode, client.table("listed").keys()))
+        listing = repr({key: client.maps("listed")[key].read() for key in keys})
+    assert len(keys) == len(tokens) == 3
+    assert not any(token in listing for token in tokens)
+    for key in keys:
+        browser.client.set_cookie("session", key)
+        assert browser.fields() == {}
+
+
+def test_logout_during_a_rotation_ends_the_session_for_both_secret_keys(shop: flask.Flask) -> None:
+    browser = Browser(shop)
+    browser.request(write(user_id=1))
+    token = browser.token
+    shop.config |= {"SECRET_KEY": "new", "SECRET_KEY_FALLBACKS": ["secret"]}
+    browser.request(lambda: flask.session.clear())
+    for secret in ("new", "secret"):
+        shop.secret_key = secret
+        browser.client.set_cookie("session", token)
+        assert browser.fields() == {}

@@ -1,8 +1,6 @@
-"""The states of a store's layout, and the work that its reads, drops and conversions cause."""
+"""The work that reads and drops cause when records are stored under table keys."""
 
 from random import Random
-
-import pytest
 
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import LEAVES, leaf_of, leaf_start
@@ -10,8 +8,7 @@ from kvorum.storage.engine import SCAN_BYTES
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain
 from kvorum.storage.layout import RecordLayout
-from kvorum.storage.layout_views import LayoutState
-from kvorum.storage.stored_keys import engine_key_of, table_key
+from kvorum.storage.stored_keys import table_key
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum
 
 
@@ -47,7 +44,7 @@ def table_id(number):
     return number.to_bytes(8, "big")
 
 
-def store_with(sizes, is_by_table=True):
+def store_with(sizes):
     """Return a started store whose tables have these numbers of records, and its sorted rows."""
     random, engine = Random(1), WatchedEngine()
     keys = [
@@ -56,13 +53,13 @@ def store_with(sizes, is_by_table=True):
         for _ in range(size)
     ]
     rows = [(key, add_checksum(key, b"value")) for key in sorted(keys)]
-    started(engine, is_by_table).commit([], rows)
-    return started(engine, is_by_table), rows
+    started(engine).commit([], rows)
+    return started(engine), rows
 
 
-def started(engine, is_by_table=True):
+def started(engine):
     layout = RecordLayout(engine)
-    assert not layout.load(is_by_table)
+    assert not layout.load()
     return layout
 
 
@@ -70,39 +67,17 @@ def scan(layout, lo=SPACE_RECORDS, hi=SPACE_HINTS, limit=10_000):
     return layout.scan([(lo, hi)], limit, False, SCAN_BYTES, b"")
 
 
-def convert(layout, is_by_table, limit=100):
-    while not layout.is_converted(is_by_table):
-        layout.convert(is_by_table, limit)
+def test_read_is_repeated_if_a_table_was_added_meanwhile():
+    layout, rows = store_with([5])
+    added = (SPACE_RECORDS + bytes(16) + table_id(1) + bytes(8), b"new")
 
-
-def test_conversion_passes_through_the_four_states_and_a_start_finds_each():
-    layout, _ = store_with([10], is_by_table=False)
-    states = [layout.state]
-    for is_by_table in (True, False):
-        layout.convert(is_by_table, 3)
-        states += [layout.state, started(layout.engine, is_by_table).state]
-        convert(layout, is_by_table)
-        states += [layout.state, started(layout.engine, is_by_table).state]
-    assert [state.name for state in states] == [
-        *["RING", "TO_TABLE", "TO_TABLE", "TABLE", "TABLE"],
-        *["TO_RING", "TO_RING", "RING", "RING"],
-    ]
-
-
-@pytest.mark.parametrize("is_by_table", [False, True])
-def test_read_is_repeated_if_the_store_was_converted_and_back_meanwhile(is_by_table):
-    layout, rows = store_with([5, 5], is_by_table)
-
-    def in_the_other_layout(read):
-        convert(layout, not is_by_table)
+    def before_a_commit(read):
         result = read()
-        convert(layout, is_by_table)
+        layout.commit([], [added])
         return result
 
-    layout.engine.around_next_read = in_the_other_layout
-    assert layout.get(rows[0][0]) == rows[0][1]
-    layout.engine.around_next_read = in_the_other_layout
-    assert scan(layout) == rows
+    layout.engine.around_next_read = before_a_commit
+    assert scan(layout) == [added, *rows]
 
 
 def test_start_reads_only_the_beginning_of_a_large_table():
@@ -169,39 +144,9 @@ def test_distrusted_leaf_shows_a_row_that_no_commit_has_announced():
 def test_drops_of_many_small_tables_share_one_commit():
     engine = store_with([5] * 100)[0].engine
     buffer = WriteBuffer(engine)
-    buffer.layout.load(True)
+    buffer.layout.load()
     for number in range(1, 100):
         buffer.drop_table_range(table_id(number), SPACE_RECORDS, SPACE_HINTS)
     engine.commits = 0
     assert drain(buffer)
     assert (engine.commits, len(engine.records), buffer.layout.tables) == (1, 5, [table_id(0)])
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_no_step_of_a_conversion_passes_over_all_removed_rows(restarts):
-    """RocksDB pays for each removed row in a range that it scans."""
-    layout, rows = store_with([2000])
-    engine = layout.engine
-    while restarts and layout.converted_percent(False) < 90:
-        layout.convert(False, 10)
-    layout, most = started(engine, False), 0
-    while layout.state is not LayoutState.RING:
-        engine.scans.clear()
-        layout.convert(False, 10)
-        # The range of the whole table ends with the prefix of the next one.
-        spans = [
-            (leaf_of(engine_key_of(hi)) if hi[1:9] == table_id(0) else LEAVES)
-            - leaf_of(engine_key_of(lo) + b"\0\0" if len(lo) > 9 else leaf_start(0))
-            for lo, hi in engine.scans
-        ]
-        most = max(most, sum(spans))
-    assert most < LEAVES // 5
-    assert scan(layout) == rows
-
-
-def test_conversion_moves_rows_that_its_first_sweep_has_missed():
-    layout, rows = store_with([200], is_by_table=False)
-    layout.engine.around_next_read = lambda read: read()[1:]
-    convert(layout, True, limit=2)
-    assert scan(layout) == rows
-    assert not any(key.startswith(SPACE_RECORDS) for key in layout.engine.records)

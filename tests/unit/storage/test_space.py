@@ -169,41 +169,6 @@ def test_shortage_causes_one_compaction_and_another_after_a_small_removal():
     assert requests == [4900, 4800]
 
 
-def test_conversion_is_measured_without_a_flush_and_each_of_its_pauses_causes_a_compaction():
-    volume, requests = Volume(), []
-    assert volume.level(3000, 7000, compaction=3000) == "AMPLE"
-    volume.sizes, volume.free = EngineStats(0, 4500 * MB, 0, 0, 4500 * MB), 5500 * MB
-    volume.meter.converted_bytes += 1500 * MB
-    assert volume.meter.is_outdated
-    volume.meter.measure(None)
-    assert volume.meter.level.name == "LOW"
-    reclaimer = SpaceReclaimer(volume.buffer, lambda: requests.append(second))
-    for second in range(10):
-        volume.meter.converted_bytes += MB * (second == 5)
-        reclaimer.check(3000 * MB, volume.meter)
-        assert drain(volume.buffer)
-    assert requests == [1, 6]
-
-
-def test_conversion_awaits_a_compaction_until_one_has_ended_without_relief():
-    volume = Volume()
-    meter, engine = volume.meter, volume.buffer.engine
-    volume.level(4900, 5100, compaction=4900)
-    reclaimer = SpaceReclaimer(volume.buffer, lambda: setattr(engine, "is_compacting", True))
-    assert not meter.awaits_compaction
-    meter.converted_bytes += MB
-    for _ in range(20):
-        assert meter.awaits_compaction
-        reclaimer.check(4900 * MB, meter)
-        assert drain(volume.buffer)
-    engine.is_compacting = False
-    reclaimer.check(4900 * MB, meter)
-    assert meter.awaits_compaction, "the gain of the compaction may not have been measured yet"
-    for _ in range(3):
-        reclaimer.check(4900 * MB, meter)
-    assert not meter.awaits_compaction
-
-
 def test_compaction_that_lacked_space_is_requested_again_at_growing_intervals():
     volume, requests = Volume(), []
     volume.level(4900, 5100, compaction=4900)

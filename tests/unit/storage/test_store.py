@@ -23,8 +23,11 @@ from kvorum.storage.identity import (
     write_identity,
 )
 from kvorum.storage.store import MAX_STAMP, Store
+from kvorum.storage.stored_keys import table_key
 from kvorum.storage.wal_replay import WalCorrupt, segment_number
 from tests.support.fakes.stores import store_on
+
+KEY = b"\x01" + bytes(32)  # The engine key of a record without a sort key.
 
 
 class Directory:
@@ -57,7 +60,7 @@ def test_counters_of_a_new_store_start_at_one(disk: Directory) -> None:
 
 def test_store_keeps_its_id_and_counters_after_a_clean_stop(disk: Directory) -> None:
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     stamps = [store.next_stamp() for _ in range(5)]
     assert store.close_clean(last_clock=1234)
     reopened = disk.open()
@@ -67,7 +70,7 @@ def test_store_keeps_its_id_and_counters_after_a_clean_stop(disk: Directory) -> 
     assert reopened.nonce != store.nonce
     assert reopened.last_clock == 1234
     assert reopened.next_stamp() == stamps[-1] + 1
-    assert reopened.get(b"\x01k") == b"v"
+    assert reopened.get(KEY) == b"v"
 
 
 def test_store_remembers_the_random_ids_of_its_recent_starts(disk: Directory) -> None:
@@ -98,7 +101,7 @@ def test_data_directory_without_a_start_history_still_recognizes_its_last_start(
 
 def test_unclean_stop_renews_the_store_id(disk: Directory) -> None:
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     store.end_turn()
     store.close_abruptly()
     reopened = disk.open()
@@ -106,7 +109,7 @@ def test_unclean_stop_renews_the_store_id(disk: Directory) -> None:
     assert reopened.store_id != store.store_id
     assert reopened.next_stamp() == 1
     assert reopened.start_count == 2
-    assert reopened.get(b"\x01k") == b"v"
+    assert reopened.get(KEY) == b"v"
 
 
 def test_clean_stop_marker_is_durably_removed_on_open(disk: Directory) -> None:
@@ -162,10 +165,10 @@ def test_wiped_or_rolled_back_engine_renews_the_store_id(disk: Directory, way: s
 @pytest.mark.parametrize("way", ["wiped", "rolled back"])
 def test_storage_engine_that_lost_flushed_writes_is_rejected(disk: Directory, way: str) -> None:
     first = disk.open()
-    first.put(b"\x01k", b"v")
+    first.put(KEY, b"v")
     assert drain(first.buffer)
     older = dict(disk.engine.records) if way == "rolled back" else {}
-    first.put(b"\x01k", b"newer")
+    first.put(KEY, b"newer")
     assert drain(first.buffer)
     first.close_abruptly()
     newest = dict(disk.engine.records)
@@ -176,7 +179,7 @@ def test_storage_engine_that_lost_flushed_writes_is_rejected(disk: Directory, wa
         with pytest.raises(DirectoryRefused, match=f"lacks the entries {lost}, which were flushed"):
             disk.open()
     disk.engine.records.update(newest)
-    assert disk.open().get(b"\x01k") == b"newer"
+    assert disk.open().get(KEY) == b"newer"
 
 
 def test_corrupted_clean_stop_marker_counts_as_unclean_stop(disk: Directory) -> None:
@@ -191,7 +194,7 @@ def test_corrupted_clean_stop_marker_counts_as_unclean_stop(disk: Directory) -> 
 
 def test_failed_sync_leaves_no_clean_stop_marker(disk: Directory) -> None:
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     disk.files.fail_sync = True
     assert not store.close_clean(1)
     disk.files.fail_sync = False
@@ -201,7 +204,7 @@ def test_failed_sync_leaves_no_clean_stop_marker(disk: Directory) -> None:
 
 def test_wal_truncated_after_a_clean_stop_is_reported_as_corrupt(disk: Directory) -> None:
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     assert store.close_clean(1)
     name = next(name for name in disk.files.names() if segment_number(name) >= 0)
     disk.files.write(name, disk.files.read(name)[:-1])
@@ -224,7 +227,7 @@ def test_directory_of_another_cluster_or_node_is_rejected(disk: Directory) -> No
 
 def test_directory_with_a_newer_format_is_rejected(disk: Directory) -> None:
     disk.open().close_clean(1)
-    body = disk.files.read(IDENTITY_FILE).split(b"\n")[0].replace(b'"format":2', b'"format":7')
+    body = disk.files.read(IDENTITY_FILE).split(b"\n")[0].replace(b'"format":3', b'"format":7')
     disk.files.write(IDENTITY_FILE, body + b"\n%08x\n" % crc32(body))
     with pytest.raises(DirectoryRefused, match="format 7, written by a newer kvorum"):
         disk.open()
@@ -250,11 +253,11 @@ def test_store_opens_with_an_older_copy_of_its_identity_file(disk: Directory) ->
     disk.open().close_clean(1)
     old = disk.files.read(IDENTITY_FILE)
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     store.close_clean(1)
     disk.files.write(IDENTITY_FILE, old)
     reopened = disk.open()
-    assert reopened.get(b"\x01k") == b"v"
+    assert reopened.get(KEY) == b"v"
     assert reopened.store_id != store.store_id
 
 
@@ -268,7 +271,7 @@ def test_suggested_fix_for_a_corrupt_log_keeps_the_readable_entries(
     for number in range(40):
         if number == 20:
             assert store.buffer.freeze()  # The log rotates to its second segment.
-        store.put(b"\x01%02d" % number, b"value")
+        store.put(b"\x02%02d" % number, b"value")
         assert store.end_turn()
     assert store.close_clean(1)
     logs = [name for name in disk.files.names() if segment_number(name) >= 0]
@@ -288,7 +291,7 @@ def test_suggested_fix_for_a_corrupt_log_keeps_the_readable_entries(
         disk.files.remove(later)
     disk.files.remove(CLEAN_STOP_FILE)
     reopened = disk.open()
-    recovered = [number for number in range(40) if reopened.get(b"\x01%02d" % number) == b"value"]
+    recovered = [number for number in range(40) if reopened.get(b"\x02%02d" % number) == b"value"]
     assert recovered == list(range(len(recovered)))
     assert 20 * damaged + (5 if at == 400 else 0) <= len(recovered) < 20 * damaged + 20
     assert reopened.store_id != store.store_id
@@ -343,10 +346,10 @@ def test_in_memory_store_gets_a_new_id_on_every_start() -> None:
     for _ in range(2):
         store = store_on(None, MemoryEngine(), random.randbytes)
         assert store.volatile
-        store.put(b"\x01k", b"v")
+        store.put(KEY, b"v")
         store.end_turn()
         assert (store.position, store.written_position, store.durable_position) == (1, 0, 0)
-        assert store.get(b"\x01k") == b"v"
+        assert store.get(KEY) == b"v"
         store.renew("alone at the start")
         ids.append(store.store_id)
         assert not store.close_clean(1)
@@ -384,11 +387,11 @@ def test_engine_failure_at_startup_is_raised(disk: Directory) -> None:
 
 def test_replayed_entries_are_flushed_after_the_start(disk: Directory) -> None:
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     assert store.end_turn()
     store = disk.open()
-    assert (store.get(b"\x01k"), store.durable_position) == (b"v", 1)
-    assert disk.engine.get(b"\x01k") is None
+    assert (store.get(KEY), store.durable_position) == (b"v", 1)
+    assert disk.engine.get(table_key(KEY)) is None
     assert store.buffer.wants_freeze
     unflushed = deepcopy(disk.engine)
     assert drain(store.buffer)
@@ -399,18 +402,18 @@ def test_replayed_entries_are_flushed_after_the_start(disk: Directory) -> None:
 
 def test_store_opens_with_any_amount_of_free_space_and_resumes_writing(disk: Directory) -> None:
     store = disk.open()
-    store.put(b"\x01k", b"v")
+    store.put(KEY, b"v")
     assert store.end_turn()
     for free_bytes in range(0, 1024, 8):
         attempt = deepcopy(disk)
         attempt.files.free_bytes = free_bytes
         second, third = attempt.open(), attempt.open()
-        assert third.get(b"\x01k") == b"v"
+        assert third.get(KEY) == b"v"
         attempt.files.free_bytes = 1 << 20
-        third.put(b"\x01later", b"v")
+        third.put(KEY + b"later", b"v")
         assert third.close_clean(0)
         fourth = attempt.open()
-        assert fourth.get(b"\x01k") == fourth.get(b"\x01later") == b"v"
+        assert fourth.get(KEY) == fourth.get(KEY + b"later") == b"v"
         assert (fourth.start_count, fourth.store_id) == (4, third.store_id)
         assert fourth.has_started_as(second.nonce)
         assert not [name for name in attempt.files.names() if name.startswith("start")]
@@ -427,7 +430,7 @@ def test_start_file_of_format_1_is_read(disk: Directory) -> None:
 def test_positions_continue_after_the_only_segment_has_lost_its_header(disk: Directory) -> None:
     store = disk.open()
     for number in range(18):
-        store.put(b"\x01%d" % number, b"v")
+        store.put(KEY + b"%d" % number, b"v")
     assert drain(store.buffer)
     store.close_abruptly()
     (name,) = [name for name in disk.files.names() if segment_number(name) >= 0]
@@ -436,6 +439,6 @@ def test_positions_continue_after_the_only_segment_has_lost_its_header(disk: Dir
     assert reopened.position == 18
     assert not reopened.has_lost(store.start_count, store.nonce, 18)
     assert reopened.has_lost(store.start_count, store.nonce, 19)
-    reopened.put(b"\x01k", b"v")
+    reopened.put(KEY, b"v")
     assert reopened.close_clean(0)
     assert disk.open().position == 19

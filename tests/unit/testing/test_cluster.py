@@ -96,7 +96,7 @@ def test_both_sides_of_a_network_partition_accept_writes_and_converge() -> None:
         right.put("alice", b"pen")
         with pytest.raises(kvorum.QuorumNotMet):
             cluster.client("e").table("default").put("alice", b"lamp")
-        assert left.get("alice").values == (b"book",)
+        assert left.get("alice", sloppy=True).values == (b"book",)
         cluster.heal()
         assert sorted(left.get("alice").values) == [b"book", b"pen"]
         assert left.get("alice") == right.get("alice")
@@ -106,7 +106,7 @@ def test_write_at_the_start_of_a_network_partition_has_unknown_outcome() -> None
     with Cluster() as cluster, kvorum.connect(timeout_seconds=3) as client:
         cluster.partition("a", "bc", at_once=True)
         with pytest.raises(kvorum.OutcomeUnknown):
-            client.table("default").put_many((f"key-{number}", b"x") for number in range(20))
+            client.table("default").put_many((f"key-{n}", b"x", None) for n in range(20))
 
 
 def test_write_at_an_isolated_node_is_refused() -> None:

@@ -8,7 +8,9 @@ import pytest
 
 from kvorum.api.emulator.behaviors import Behavior
 from kvorum.testing.command.calls import is_test
+from kvorum.testing.command.changed_responses import changed_responses
 from kvorum.testing.command.forwarding import Request, Response
+from kvorum.testing.command.lenient_tables import LenientTables
 from kvorum.testing.command.probes import Probes
 from kvorum.testing.command.script_functions import function_at
 from kvorum.testing.command.verdicts import Use, document_of, judge_calls, unjudged_calls
@@ -93,11 +95,43 @@ def test_page_whose_key_only_a_library_has_read_is_counted_as_unjudged():
     assert unjudged_calls(check.probes.calls, check.uses) == {"a-mapper": 1}
 
 
-@pytest.mark.parametrize(("use", "is_corrected"), [(None, True), (Use(), False)])
-def test_invalid_table_is_corrected_unless_the_program_creates_it(use, is_corrected):
-    check, table = Check(), {"TableName": "orders", "KeySchema": [], "AttributeDefinitions": []}
-    check.call("CreateTable", table, use)
-    assert (check.received != [table], bool(check.probes.table_mistakes)) == (is_corrected,) * 2
+@pytest.mark.parametrize(
+    ("files", "is_corrected"), [([], True), (["shop.test.js"], True), (["shop.js"], False)]
+)
+def test_invalid_table_is_corrected_unless_the_program_creates_it(files, is_corrected):
+    table = {"TableName": "orders", "KeySchema": [], "AttributeDefinitions": []}
+    stack = quote(json.dumps([[f"{ROOT}/{file}", 1, "run"] for file in files]))
+    headers = {"x-amz-target": "DynamoDB_20120810.CreateTable", "x-kvorum-stack": stack}
+    tables, request = LenientTables(ROOT), Request("POST", "/", headers, json.dumps(table).encode())
+    assert (tables.correct(request) != request, bool(tables.mistakes)) == (is_corrected,) * 2
+
+
+def test_changed_response_is_listed_at_the_caller_of_a_line_that_sends_every_operation():
+    check = Check()
+    check.call("Scan", {"TableName": "orders"}, Use(), lines=(1, 5))
+    check.call("BatchWriteItem", batch(2), Use(), lines=(1, 7))
+    assert [one["line"] for one in changed_responses(check.probes.calls, [], {})] == [7]
+
+
+def test_changed_responses_are_listed_by_line_although_the_program_retries():
+    check = Check()
+    for _ in range(2):
+        left = check.call("BatchWriteItem", batch(2), Use(is_asked=True), lines=(7,))
+        retry = {"RequestItems": left["UnprocessedItems"]}
+        check.call("BatchWriteItem", retry, Use(is_asked=True), lines=(9,))
+    check.call("Scan", {"TableName": "orders"}, Use(is_asked=True), lines=(11,))
+    assert check.report() == {}
+    check.call("Scan", {"TableName": "orders"})
+    explanations = [
+        {"caller": "shop.js:11", "cause": cause, "problem": "Scan on orders"}
+        for cause in ("scan-order", "fault")
+    ]
+    changes = changed_responses(check.probes.calls, explanations, check.probes.lines)
+    assert [(one["line"], one["behavior"], one["responses"]) for one in changes] == [
+        (None, "short-pages", 1),
+        (7, "unprocessed-items", 2),
+        (11, "scan-order", 1),
+    ]
 
 
 def function_in(folder, source):

@@ -1,17 +1,20 @@
 """A test may end while its locks, consumers, threads and tasks still use the simulated cluster."""
 
 import asyncio
+import gc
 import queue
 import subprocess
 import sys
 import threading
-from concurrent.futures import CancelledError, ThreadPoolExecutor
+import weakref
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 import kvorum
 from kvorum.testing import Cluster
+from kvorum.testing.leftover_threads import take_stopped_threads
 
 THEIR_TESTS = """
 import asyncio, contextlib, threading, time
@@ -117,6 +120,28 @@ def test_pytest_ends_without_warnings_after_tests_that_leave_work_running(tmp_pa
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "19 passed in" in done.stdout, done.stdout
     assert (done.returncode, done.stderr) == (0, "")
+    assert "(run_event_loop), after test_theirs.py::test_thread[run_event_loop-1]" in done.stdout
+
+
+STOPPED_WORKER = """
+import threading
+import kvorum
+
+def test_worker(kvorum_cluster):
+    table = kvorum.connect().table("default")
+    assert kvorum.connect().lock("leader").acquire()
+    threading.Thread(target=table.wait, args=["never"], name="mailer").start()
+    threading.Thread(target=table.get, args=["alice"], name="finished").start()
+"""
+
+
+@pytest.mark.parametrize("options", [[], ["-n", "1"]], ids=["one process", "xdist"])
+def test_summary_of_pytest_names_only_the_stopped_threads_of_the_application(tmp_path, options):
+    (tmp_path / "test_theirs.py").write_text(STOPPED_WORKER)
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *options]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    named = [line for line in done.stdout.splitlines() if ", after " in line]
+    assert named == ["mailer, after test_theirs.py::test_worker"], done.stdout
 
 
 def test_renewal_of_a_held_lock_ends_with_the_cluster_and_reports_no_loss() -> None:
@@ -128,6 +153,20 @@ def test_renewal_of_a_held_lock_ends_with_the_cluster_and_reports_no_loss() -> N
     renewal.join()
     lock.release()  # A fixture may do this after the cluster has ended.
     assert not losses
+
+
+def test_lock_that_is_collected_after_its_cluster_has_ended_logs_no_warning(caplog) -> None:
+    before = set(threading.enumerate())
+    with Cluster(1):
+        lock = kvorum.connect().lock("leader")
+        assert lock.acquire(blocking=False)
+        (renewal,) = set(threading.enumerate()) - before
+    renewal.join()
+    reference = weakref.ref(lock)
+    del lock
+    gc.collect()
+    assert reference() is None
+    assert "garbage collected" not in caplog.text
 
 
 def test_worker_thread_finishes_its_job_and_serves_the_next_cluster() -> None:
@@ -207,7 +246,7 @@ def test_sleep_of_an_older_daemon_thread_ends_without_an_error() -> None:
     assert has_woken.is_set()
 
 
-def test_task_in_an_older_daemon_thread_is_cancelled_and_its_event_loop_keeps_running() -> None:
+def test_task_in_an_older_daemon_thread_is_refused_and_its_event_loop_keeps_running() -> None:
     async def connect() -> kvorum.AsyncTable:
         table = (await kvorum.aconnect()).table("default")
         await table.get("never")
@@ -219,11 +258,72 @@ def test_task_in_an_older_daemon_thread_is_cancelled_and_its_event_loop_keeps_ru
     with Cluster(1):
         table = asyncio.run_coroutine_threadsafe(connect(), loop).result()
         waiting = asyncio.run_coroutine_threadsafe(table.wait("never"), loop)
-    with pytest.raises(CancelledError):
+    with pytest.raises(kvorum.Refused):
         waiting.result()
     loop.call_soon_threadsafe(loop.stop)
     thread.join()
     loop.close()
+
+
+async def write(client: kvorum.AsyncClient) -> None:
+    while True:
+        await client.table("default").set("alice", b"book")
+
+
+async def wait_in_child_task(client: kvorum.AsyncClient) -> None:
+    await asyncio.gather(client.table("default").wait("never"))
+
+
+async def read_changes(client: kvorum.AsyncClient) -> None:
+    await client.create_table("jobs", resolution="atomic")
+    async with client.table("jobs").changes("reader") as feed:
+        await anext(feed)
+
+
+async def follow(client: kvorum.AsyncClient) -> None:
+    await anext(client.table("default").follow("follower"))
+
+
+async def wait_with_lock(client: kvorum.AsyncClient) -> None:
+    async with client.lock("job", on_lost=lambda: pytest.fail("the lock was reported as lost")):
+        await client.table("default").wait("never")
+
+
+async def wait_in_pool(client: kvorum.AsyncClient) -> None:
+    await asyncio.to_thread(lambda: kvorum.connect().table("default").wait("never"))
+
+
+@pytest.mark.parametrize(
+    "job", [write, wait_in_child_task, read_changes, follow, wait_with_lock, wait_in_pool]
+)
+def test_asyncio_worker_in_an_older_daemon_thread_serves_the_next_cluster(job) -> None:
+    async def work() -> None:
+        for _ in range(2):
+            has_cluster.acquire()
+            try:
+                async with kvorum.aconnect() as client:
+                    has_connected.set()
+                    await job(client)
+            except kvorum.Refused:
+                outcomes.put("refused")
+            except BaseException as error:
+                outcomes.put(repr(error))
+                raise
+
+    has_cluster, has_connected = threading.Semaphore(0), threading.Event()
+    outcomes: queue.Queue[str] = queue.Queue()
+    worker = threading.Thread(target=asyncio.run, args=[work()], daemon=True)
+    worker.start()
+    take_stopped_threads()
+    for _ in range(2):
+        with Cluster(1) as cluster:
+            has_connected.clear()
+            has_cluster.release()
+            has_connected.wait()
+            cluster.sleep(0.3)
+        assert outcomes.get() == "refused"
+    worker.join()
+    assert take_stopped_threads() == []
 
 
 def test_error_in_the_cleanup_of_a_stopped_thread_is_still_reported(monkeypatch) -> None:

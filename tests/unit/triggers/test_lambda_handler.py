@@ -46,11 +46,24 @@ def test_json_values_become_images_that_powertools_can_read(jobs):
 
 def test_native_record_has_a_time_and_an_image_that_agrees_with_its_keys(jobs):
     records = []
-    jobs["job"] = {"key": "photos/a.jpg"}
+    jobs["job"] = {"key": "job"}
     run(jobs, lambda event, context: records.extend(event["Records"]))
     change = records[0]["dynamodb"]
     assert change["NewImage"] == change["Keys"]
     assert change["ApproximateCreationDateTime"] > 0
+
+
+@pytest.mark.parametrize("field", ["key", "sort_key"])
+def test_field_that_contradicts_a_key_attribute_makes_a_dead_letter(client, jobs, field):
+    records = []
+    jobs.set("job", {field: "photos/a.jpg"}, sort_key="1")
+    jobs.set("job", {"path": "photos/b.jpg"}, sort_key="2")
+    result = run(jobs, lambda event, context: records.extend(event["Records"]))
+    assert result == TriggerResult(handled=1, dead_letters=1)
+    assert [record["dynamodb"]["NewImage"]["path"] for record in records] == [{"S": "photos/b.jpg"}]
+    (letter,) = DeadLetters(client, "jobs", "worker").all()
+    assert repr(field) in letter.error
+    assert b"photos/a.jpg" in letter.event.values[0]
 
 
 def test_partial_failure_repeats_only_from_the_failed_record(client, jobs):

@@ -16,6 +16,7 @@ from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import find_table
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Start
+from kvorum.triggers.state.migration import MIGRATED
 from kvorum.triggers.state.records import CHECKPOINTS, LegacyLetterRecords, StateRecords
 from kvorum.triggers.state_tables import prepare_table
 from tests.support.command_line import connect_commands_to
@@ -151,7 +152,8 @@ def test_superseded_dead_letter_is_retried_only_by_force(cluster, jobs, letters,
     jobs["a"] = "delivered"
     assert run(jobs) == ["delivered"]
     retry = ("dead-letters", "retry", "--table", "jobs", "--name", "worker", "--json")
-    assert json.loads(command(*retry).out) == {"queued": 1, "superseded": 1}
+    result = command(*retry)
+    assert (result.code, json.loads(result.out)) == (1, {"queued": 1, "superseded": 1})
     assert run(jobs) == ["other"]
     assert [letter.is_superseded for letter in letters.all()] == [True]
     command(*retry, "--force")
@@ -168,7 +170,7 @@ def test_dead_letter_is_superseded_by_the_retry_of_a_newer_one(jobs, letters):
     assert letters.retry() == 0
 
 
-def test_migration_waits_for_an_older_process_and_then_excludes_it(cluster, client, jobs, letters):
+def test_migration_waits_for_the_old_lease_and_then_deletes_it(cluster, client, jobs, letters):
     jobs["a"] = 1
     jobs["a"] = 2
     first, _ = jobs.changes(name="trigger/worker", timeout_seconds=1)
@@ -188,9 +190,17 @@ def test_migration_waits_for_an_older_process_and_then_excludes_it(cluster, clie
     thread.join()
     assert seen == [3]
     assert [(one.is_superseded, one.is_queued) for one in letters.all()] == [(True, False)]
-    assert not Lease(client.runtime, LEASES, "trigger/jobs/worker", 10 * SECOND).acquire(
-        12 * SECOND
-    )
+    assert not client.table(LEASES).get("trigger/jobs/worker")
+
+
+def test_migration_that_0_8_0_has_begun_is_finished_without_waiting(client, jobs):
+    jobs["a"] = 1
+    assert run(jobs) == [1]
+    LegacyLetterRecords(client, "jobs", "worker").register()
+    client.table(LEASES).set("trigger/jobs/worker", MIGRATED)
+    jobs["a"] = 2
+    assert run(jobs) == [2]
+    assert not client.table(LEASES).get("trigger/jobs/worker")
 
 
 def test_state_table_that_some_nodes_lack_is_a_temporary_error(client, monkeypatch):

@@ -20,22 +20,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The defaults of values.yaml, which are missing after `helm upgrade --reuse-values` from chart 0.2.0. */}}
-{{- define "kvorum.defaultSecurityContexts" -}}
-podSecurityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-securityContext:
-  allowPrivilegeEscalation: false
-  capabilities: {drop: [ALL]}
-{{- end }}
-
 {{/* Takes a list of the values and the name of a security context. */}}
 {{- define "kvorum.securityContext" -}}
-{{ get (first .) (last .) | default (get (include "kvorum.defaultSecurityContexts" . | fromYaml) (last .)) | toJson }}
+{{- if not (hasKey (first .) (last .)) }}
+{{- fail (printf "The value %s is missing. Upgrade with --reset-then-reuse-values instead of --reuse-values, and do not set it to null." (last .)) }}
+{{- end -}}
+{{ get (first .) (last .) | toJson }}
 {{- end }}
 
 {{- define "kvorum.initialReplicas" -}}
@@ -75,7 +65,18 @@ securityContext: {{ include "kvorum.securityContext" (list .Values "securityCont
 {{- end }}
 
 {{- define "kvorum.settings" -}}
-{{- range $setting, $value := .Values.settings }}
+{{- $settings := .Values.settings | default dict | deepCopy }}
+{{- if ne .Values.tls.mode "required" }}
+{{- /* Without authentication, a node refuses a Host header that could be a public name. */}}
+{{- $name := include "kvorum.name" . }}
+{{- $pod := print "$(POD_NAME)." $name }}
+{{- $hosts := list (print $name "-ready." .Release.Namespace) (print $name "." .Release.Namespace) $pod (print $pod "." .Release.Namespace) (get $settings "http_hosts") }}
+{{- range .Values.tls.extraHosts }}
+{{- if regexMatch "^[A-Za-z0-9_.-]+$" . }}{{ $hosts = append $hosts . }}{{ end }}
+{{- end }}
+{{- $_ := set $settings "http_hosts" (compact $hosts | join ",") }}
+{{- end }}
+{{- range $setting, $value := $settings }}
 - name: KVORUM_{{ upper $setting }}
   {{- /* Helm reads numbers as floats, and would print large ones with an exponent. */}}
   value: {{ kindIs "string" $value | ternary $value (int64 $value) | quote }}

@@ -25,7 +25,7 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims, pods], verbs: [list]}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, patch]}
   - {apiGroups: [batch], resources: [jobs], verbs: [deletecollection]}
-  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, patch]}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]
     resources: [secrets]

@@ -18,6 +18,15 @@ rules:
     resources: [persistentvolumeclaims]
     resourceNames: [data-{{ $name }}-0, data-{{ $name }}-1, data-{{ $name }}-2]
     verbs: [get, patch]
+  {{- with include "kvorum.users" . | fromJson }}
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, patch]
+    resourceNames:
+      {{- range $user, $_ := . }}
+      - {{ $name }}-user-{{ $user }}
+      {{- end }}
+  {{- end }}
   - {apiGroups: [""], resources: [pods, namespaces], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---

@@ -1,7 +1,10 @@
 {{- $name := include "kvorum.name" . }}
 {{- $tls := ne .Values.tls.mode "disabled" }}
 {{- $scheme := ternary "HTTPS" "HTTP" $tls }}
-{{- $legacySize := include "kvorum.legacySize" . }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" dict }}
+{{- if or (hasKey $live "kvorum/renders-replicas") (and (hasKey $live "kvorum/replicas") (not (hasKey $live "kvorum/initial-replicas"))) }}
+{{- fail "The StatefulSet was created by chart 0.2.0, so this upgrade could delete all pods but the first. See 'Upgrade with all pods stopped' in docs/operate/kubernetes.md." }}
+{{- end }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
 {{- fail (printf "The name %s must begin with a letter, and have no dots and at most 52 characters. Choose another release name." $name) }}
 {{- end }}
@@ -12,18 +15,12 @@ metadata:
   labels: {{- include "kvorum.labels" . | nindent 4 }}
   annotations: # The first pod and the next upgrade read these.
     kvorum/replicas: {{ quote .Values.replicas }}
-    kvorum/engine: {{ .Values.engine }}
+    kvorum/engine: {{ quote .Values.engine }}
     kvorum/tls: {{ .Values.tls.mode }}
     kvorum/initial-replicas: {{ include "kvorum.initialReplicas" . | quote }}
-    {{- if $legacySize }}
-    kvorum/renders-replicas: "true"
-    {{- end }}
 spec:
   serviceName: {{ $name }}
   # The first pod and the Job set the size, so that a rollback or a sync never changes it.
-  {{- with $legacySize }}
-  replicas: {{ . }}
-  {{- end }}
   podManagementPolicy: Parallel # Adding or removing nodes together moves less data.
   selector:
     matchLabels: {app: {{ $name }}}
@@ -92,7 +89,9 @@ spec:
             - kvorum.kubernetes
             - node
             - {{ print "--users=" (include "kvorum.users" .) | quote }}
-            - --engine={{ .Values.engine }}
+            {{- with .Values.engine }}
+            - --engine={{ . }}
+            {{- end }}
             - --http=[$(POD_IP)]:7480 # The brackets are needed for IPv6 and allowed for IPv4.
             - --admin=[$(POD_IP)]:7490
             - --dynamodb=[$(POD_IP)]:8000
@@ -122,10 +121,10 @@ spec:
             - {name: http, containerPort: 7480}
             - {name: admin, containerPort: 7490}
             - {name: dynamodb, containerPort: 8000}
-          startupProbe: # Allows 20 minutes for replaying a long write-ahead log.
+          startupProbe: # Allows a week, because a node may convert its store before it listens.
             httpGet: {path: /health/live, port: admin, scheme: {{ $scheme }}}
             periodSeconds: 2
-            failureThreshold: 600
+            failureThreshold: 302400
             terminationGracePeriodSeconds: 60 # Otherwise the pod's one week would apply.
           livenessProbe:
             httpGet: {path: /health/live, port: admin, scheme: {{ $scheme }}}

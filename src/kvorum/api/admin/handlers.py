@@ -55,7 +55,7 @@ from kvorum.errors import KvorumError
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, LEGACY_CONSUMERS
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, LEGACY_CONSUMERS, option_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.inspection.status import summary_of
@@ -200,6 +200,14 @@ class Api:
         """The Unix time by which this node decides whether a value has expired."""
         return self._node.driver.node.peer_clocks.wall
 
+    def sloppy_for(self, table: str) -> bool | None:
+        """Return the ``sloppy`` argument that keeps a read exact, also with ``sloppy_reads``.
+
+        Operators edit and delete what the page shows, so it must not show an outdated record.
+        """
+        settings = self._node.driver.node.registry.by_name(table)
+        return False if settings is not None and option_of(settings, "sloppy_reads") else None
+
     def resolution_of(self, table: str) -> Resolution:
         """Return a table's conflict resolution, or ``SIBLINGS`` if the table does not exist."""
         settings = self._node.driver.node.registry.by_name(table)
@@ -243,6 +251,8 @@ class Api:
     async def key(self, request: Request) -> HttpResponse:
         requested = requested_key(request)
         client = await self.cluster.client(request.credentials)
-        found = await client.table(requested.table).get(requested.key, sort_key=requested.sort_key)
+        found = await client.table(requested.table).get(
+            requested.key, sort_key=requested.sort_key, sloppy=self.sloppy_for(requested.table)
+        )
         check_shown_size(max(map(len, found.values), default=0))
         return json_response(found_document(requested.shown, found, client.topology))

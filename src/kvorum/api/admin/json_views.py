@@ -64,8 +64,6 @@ class Stored(msgspec.Struct, forbid_unknown_fields=True):
     put_id: str
     context: str
     sum: str | msgspec.UnsetType = msgspec.UNSET  # The new value of a counter after an addition.
-    # The former expiry time of a value that ``kvorum touch`` has made permanent.
-    removed_expiry: str | msgspec.UnsetType = msgspec.UNSET
 
 
 Table: Any = table_type(int | None)
@@ -96,7 +94,7 @@ def context_from_text(text: str) -> bytes:
             "--json` prints"
         ) from None
     if not context:
-        raise SettingsInvalid("--context is empty; use --blind to write without a context")
+        raise SettingsInvalid("--context is empty; use --blind for a write that replaces nothing")
     return context
 
 

@@ -4,9 +4,9 @@ A cluster without TLS has no authentication, so a malicious web page in an opera
 otherwise use the port. Browsers reveal where a request comes from, and a request is refused in
 these cases:
 
-- Its ``Host`` is not a name of this node. This prevents DNS rebinding. IP addresses are always
-  accepted, because no domain can look like one. Health checks are exempt, because proxies send
-  their own names or none.
+- Its ``Host`` is neither a name of this node nor in ``http_hosts``. This prevents DNS rebinding. IP
+  addresses are always accepted, because no domain can look like one. Health checks are exempt,
+  because proxies send their own names or none.
 - Its ``Origin`` is not the port's own origin.
 - Its ``Sec-Fetch-Site`` says that another site made the request.
 

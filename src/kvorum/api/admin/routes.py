@@ -20,7 +20,7 @@ from kvorum.api.admin.data_page.data_browser import (
     show_keys,
     show_records,
 )
-from kvorum.api.admin.data_page.item_editor import ItemChanged, ItemWish, change_item
+from kvorum.api.admin.data_page.item_editor import ItemChanged, ItemWish, change_item, delete_item
 from kvorum.api.admin.data_page.record_editor import (
     ChangeWish,
     Editable,
@@ -100,11 +100,17 @@ SCRIPT_PARTS: Final = {
         "cluster_repairs.js",
     ),
     "data.js": (
+        "data_json.js",
         "data_bytes.js",
+        "data_feedback.js",
+        "data_keys.js",
+        "data_listing.js",
         "data_items.js",
         "data_records.js",
         "data_confirmations.js",
         "data_editors.js",
+        "data_value_editor.js",
+        "data_json_editor.js",
     ),
 }
 # Statuses that any request can get: malformed, unauthenticated, forbidden or misdirected.
@@ -384,6 +390,18 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             (),
             _WRITE_ERRORS,
             ItemWish,
+            acts_as_user=True,
+        )
+    },
+    "/api/item/delete": {
+        "POST": AdminOperation(
+            "delete_item",
+            "Delete a DynamoDB item, unless it has changed since /api/records returned its context",
+            ItemChanged,
+            delete_item,
+            (),
+            _WRITE_ERRORS,
+            DeleteWish,
             acts_as_user=True,
         )
     },

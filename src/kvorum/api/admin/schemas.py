@@ -88,7 +88,7 @@ class PutWish(msgspec.Struct, forbid_unknown_fields=True):
     table: TableName
     key: Key
     value: Annotated[str, documented(examples=["book"])]
-    # If omitted, the write replaces no version.
+    # If omitted, the write replaces the key's current values.
     context: Annotated[str, documented(minLength=1)] | msgspec.UnsetType = msgspec.UNSET
     sort_key: str = ""
     key_encoding: Encoding = "text"

@@ -63,7 +63,7 @@ class ScrapeTargets:
     def _target_of(self, member: Member) -> Address:
         stated = self._stated.get((member.id, member.address))
         if stated is None:
-            # Compatibility with 0.7.0: its nodes never state their admin ports.
+            # The member has not responded since this node started, so guess its admin port.
             return Address(member.host, min(max(member.port + self._port_offset, 1), PORT_MAX))
         # Prometheus would take another machine's loopback address for its own.
         is_local = is_loopback(stated.host) and not is_loopback(member.host)

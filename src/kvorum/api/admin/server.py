@@ -22,7 +22,8 @@ from kvorum.api.http.basic_auth import admit, credentials_in
 from kvorum.api.http.connection import HttpConnection
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import FixedExchange, HttpExchange, HttpResponse
-from kvorum.api.http.headers import Headers, accepts_gzip, host_of, is_local_host
+from kvorum.api.http.headers import Headers, accepts_gzip, host_of
+from kvorum.api.http.host_check import is_listed_host
 from kvorum.api.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.api.http.server import HttpServer
 from kvorum.base.overrides import override
@@ -112,7 +113,7 @@ class AdminPort(HttpServer):
 
     @override
     def knows_host(self, host: bytes) -> bool:
-        return is_local_host(host) or host_of(host) in self._names
+        return is_listed_host(host, self.config) or host_of(host) in self._names
 
     @override
     def is_open(self, url: bytes) -> bool:

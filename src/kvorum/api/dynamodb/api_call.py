@@ -80,7 +80,7 @@ class ApiCall(NodeCall):
         # Estimate the writes of a batch or transaction without parsing a call that may be refused.
         # Three writes in a batch cost about as much as a call of their own.
         head = self.body[:WEIGHED_BYTES]
-        writes = head.count(b'"Item"') + head.count(b'"Key"')
+        writes = head.count(b'"Item"') + head.count(b'"Key"') + head.count(b'"Statement"')
         weight = 1 + min(writes, 100) // 3
         if self.api.call_limit.try_start(self, weight):
             self.begin(steps)
@@ -146,6 +146,16 @@ class ApiCall(NodeCall):
         client, self.client = self.client, NO_CLIENT
         self._steps = None
         self.body = b""
+        self._respond(client, result)
+        if self._cleanups:
+            self._steps = _without_result(self._cleanups.pop(0))
+            self._run_next_step()
+            return
+        self.api.call_limit.finish(self)
+        if self._is_uninterruptible:
+            self.api.uninterruptible_calls -= 1
+
+    def _respond(self, client: ApiClient, result: bytes | Failure) -> None:
         if isinstance(result, Failure):
             if self._change is not None:
                 self._change.end("refused" if result.status < 500 else "unknown", result.name)
@@ -154,13 +164,6 @@ class ApiCall(NodeCall):
             if self._change is not None:
                 self._change.end("ok")
             client.on_success(result)
-        if self._cleanups:
-            self._steps = _without_result(self._cleanups.pop(0))
-            self._run_next_step()
-            return
-        self.api.call_limit.finish(self)
-        if self._is_uninterruptible:
-            self.api.uninterruptible_calls -= 1
 
     def after_response(self, cleanup: Steps[Any]) -> None:
         """Run ``cleanup`` after the response and after the cleanups that were added before.

@@ -9,6 +9,7 @@ from kvorum.api.dynamodb.store.contended_items import ContendedItems
 from kvorum.api.dynamodb.store.index_maintenance import StorageKey
 from kvorum.api.dynamodb.store.item_queue import ItemQueue
 from kvorum.api.dynamodb.tables.backfill_schedule import BackfillSchedule
+from kvorum.model.dynamodb_cuts import CutRecord
 from kvorum.protocol.requests.call_limit import CallLimit
 
 
@@ -22,6 +23,7 @@ class ApiState:
         self.call_limit = CallLimit(runtime.node)
         self.claim_batches = ClaimBatches(runtime.node.timers)
         self.contended = ContendedItems()
+        self.cut_record: CutRecord | None = None  # As it was when this node last read it.
         self.stalls = StallDetector(runtime)
         # The updates of contended items, by the id of the table and the key of the item.
         self.item_queues: dict[tuple[bytes, StorageKey], ItemQueue] = {}

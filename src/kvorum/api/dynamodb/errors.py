@@ -84,6 +84,10 @@ class RateLimited(Failure):
     """A rate limit of a table or a user has refused a request to the node."""
 
 
+class DeadlineMissed(Failure):
+    """A write was refused, because it reached a node after its deadline."""
+
+
 class AmbiguousType(Failure):
     """An attribute value has no type, or more than one."""
 

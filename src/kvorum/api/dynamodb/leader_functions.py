@@ -53,12 +53,25 @@ from kvorum.api.dynamodb.store.index_types import (
 from kvorum.api.dynamodb.store.vector_entries import charged_size, check_vector
 from kvorum.api.dynamodb.store.work_estimate import is_long_work
 from kvorum.errors import BAD_CONTEXT, CONFLICT
+from kvorum.features.atomic.cut_guard import CLEAN_UNDO
 from kvorum.features.atomic.key_turns import Unprepared
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed, Function
+from kvorum.model.dynamodb_cuts import (
+    UNDO_PREFIX,
+    CutRecord,
+    Undo,
+    UndoValue,
+    after_failovers,
+    stored_form,
+    undo_of,
+    with_undo_value,
+    without_undo,
+)
 from kvorum.model.dynamodb_locks import (
     LOCKED,
     Lock,
     LockRequest,
+    Unlock,
     conflict_fields,
     lock_of,
     locked,
@@ -107,6 +120,7 @@ encode: Final = msgspec.json.Encoder().encode
 encode_in_order: Final = msgspec.json.Encoder(order="deterministic").encode
 _WAIT: Final = encode([NOT_YOUR_TURN, "", {}]).decode()
 _decode_indexed: Final = msgspec.msgpack.Decoder(IndexedWrite).decode
+_decode_unlock: Final = msgspec.msgpack.Decoder(Unlock).decode
 _decode_tokens: Final = msgspec.json.Decoder(Tokens).decode
 decode_entry: Final = msgspec.json.Decoder(IndexEntry).decode
 _functions: Final[dict[bytes, Function]] = {}
@@ -138,15 +152,38 @@ def register_functions() -> None:
     """Make this module's functions available to the nodes in this process."""
     FUNCTIONS.update(_functions)
     FUNCTIONS.update({name: _rejecting_long_work(_functions[name]) for name in _POTENTIALLY_SLOW})
+    FUNCTIONS.update({name: _reporting_cut(FUNCTIONS[name]) for name in (LOCK_ITEM, STORE_OUTCOME)})
 
 
 def _rejecting_long_work(function: Function) -> Function:
     def called(value: bytes | None, argument: bytes) -> Changed:
-        if is_long_work(value or b"", argument):
+        if is_long_work(without_undo(value) or b"", argument):
             raise _refusal(Failure(LONG_WORK, ""))
         return function(value, argument)
 
     return called
+
+
+def _reporting_cut(function: Function) -> Function:
+    """Make a function that locks an item put the item's latest cut before its response."""
+
+    def called(value: bytes | None, argument: bytes) -> Changed:
+        changed = function(value, argument)
+        undo = undo_of(changed.value)
+        if undo is None or lock_of(undo.current) is None:
+            return changed
+        answer = b"%b%d %b" % (UNDO_PREFIX, undo.values[-1].cut, changed.answer)
+        return Changed(changed.value, answer, changed.expiry)
+
+    return called
+
+
+def split_cut(answer: bytes) -> tuple[int, bytes]:
+    """Split the response to a lock into the item's latest cut, or 0, and the write's response."""
+    if not answer.startswith(UNDO_PREFIX):
+        return 0, answer
+    cut, _, rest = answer[len(UNDO_PREFIX) :].partition(b" ")
+    return int(cut), rest
 
 
 def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
@@ -164,12 +201,13 @@ def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
 
 
 def leader_function(
-    name: bytes, accepts_locked: bool = False
+    name: bytes, accepts_locked: bool = False, accepts_undo: bool = False
 ) -> Callable[[LeaderFunctionT], LeaderFunctionT]:
     """Return a decorator that registers a leader function under ``name``.
 
     A ``Failure`` that the function raises reaches the client. Unless ``accepts_locked`` is set, a
-    locked item is rejected with ``LOCKED`` before the function runs.
+    locked item is rejected with ``LOCKED`` before the function runs. Unless ``accepts_undo`` is
+    set, the function sees only the current item, and the item's undo values stay as they are.
     """
 
     def register(function: LeaderFunctionT) -> LeaderFunctionT:
@@ -178,7 +216,10 @@ def leader_function(
                 lock = None if accepts_locked else lock_of(value)
                 if lock is not None:
                     raise Failure(LOCKED, "", **conflict_fields(lock))
-                return function(value, argument)
+                undo = None if accepts_undo else undo_of(value)
+                if undo is None:
+                    return function(value, argument)
+                return _keeping_undo(undo, function(undo.current, argument))
             except Failure as failure:
                 raise _refusal(failure) from None
 
@@ -186,6 +227,11 @@ def leader_function(
         return function
 
     return register
+
+
+def _keeping_undo(undo: Undo, changed: Changed) -> Changed:
+    stored = stored_form(Undo(undo.generation, undo.values, changed.value, changed.expiry))
+    return Changed(stored, changed.answer, changed.expiry)
 
 
 def _refusal(failure: Failure) -> NotWritten:
@@ -413,7 +459,7 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
         item = decode_json(new) if new else None
         old_item = item if new == old else decode_json(old) if tokens else None
     if item is not None and write.function != TOUCH_ITEM:
-        for index in write.indexes:
+        for index in [] if write.allows_unindexed else write.indexes:
             if write.function == UPDATE_ITEM and index.schema.has_other_types(item):
                 # The update has computed an index key of the wrong type. Constant values in the
                 # request were already validated.
@@ -472,18 +518,35 @@ def lock_item(value: bytes | None, argument: bytes) -> Changed:
     return Changed(locked(value, lock), answer)
 
 
-@leader_function(UNLOCK_ITEM, accepts_locked=True)
+@leader_function(UNLOCK_ITEM, accepts_locked=True, accepts_undo=True)
 def unlock_item(value: bytes | None, argument: bytes) -> Changed:
     """Remove a lock, keeping the new item on commit or the old item on abort.
 
     Return the response that was computed for the transaction's write when the item was locked.
     """
-    decision, is_committed = msgspec.msgpack.decode(argument)
+    request = _decode_unlock(argument)
     lock = lock_of(value)
-    if value is None or lock is None or lock.decision != decision:
+    if value is None or lock is None or lock.decision != request.decision:
         raise Failure(LOCKED, "")  # Another request has already removed the lock.
-    expiry = lock.new_expiry if is_committed else lock.old_expiry
-    return Changed(unlocked(value, is_committed), lock.answer, expiry)
+    expiry = lock.new_expiry if request.is_committed else lock.old_expiry
+    changed = Changed(unlocked(value, request.is_committed), lock.answer, expiry)
+    undo = undo_of(value)
+    if request.cut and changed.value != (old := unlocked(value, False)):
+        added = UndoValue(request.cut, old, lock.old_expiry)
+        undo = with_undo_value(undo, added, request.removable)
+    return changed if undo is None else _keeping_undo(undo, changed)
+
+
+@leader_function(CLEAN_UNDO, accepts_locked=True, accepts_undo=True)
+def clean_undo(value: bytes | None, argument: bytes) -> Changed:
+    """Revert an item if a failover requires that, and drop its removable undo values."""
+    cut, reverted, removable = msgspec.msgpack.decode(argument)
+    undo = undo_of(value)
+    if undo is None:
+        raise Failure(ITEM_CHANGED, "")  # Another request has already removed them.
+    undo = after_failovers(undo, CutRecord(cut, "", 0, reverted=reverted))
+    undo.values = [one for one in undo.values if one.cut > removable]
+    return Changed(stored_form(undo), b"", undo.expiry)
 
 
 @leader_function(STORE_OUTCOME, accepts_locked=True)

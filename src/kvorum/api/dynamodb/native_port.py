@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from kvorum.api.dynamodb.cut_feature import TransactionCuts
 from kvorum.api.dynamodb.leader_functions import register_functions
 from kvorum.api.dynamodb.runtime import ApiRuntime
 from kvorum.api.dynamodb.store.index_maintenance import ITEM_END
@@ -20,6 +21,7 @@ from kvorum.base.overrides import override
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of
+from kvorum.model.dynamodb_cuts import without_undo
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_of
@@ -27,7 +29,7 @@ from kvorum.model.table_options import FIXED_FOR_ATOMIC
 from kvorum.model.tables import TableSettings, is_dynamodb_storage, options_of
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
-from kvorum.protocol.replicas.due_index import CONFIRM, RELEASE, UNLOCK, DueRow
+from kvorum.protocol.replicas.due_index import CONCLUDE, CONFIRM, RELEASE, UNDO, UNLOCK, DueRow
 from kvorum.protocol.request_handlers import RequestHandler, anybody
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -56,6 +58,10 @@ class NativePort(Feature):
         runtime.node.tables.long_names.read_catalog = lambda then: feature.calls.read_names(then)
         for queue in (UNLOCK, CONFIRM, RELEASE):
             runtime.node.due_work.add_handler(queue, partial(feature._on_due, queue))
+        cuts = TransactionCuts(runtime.node, lambda: feature.calls.api)
+        runtime.node.add_feature(cuts)
+        for queue, clock in ((UNDO, cuts.due_cut), (CONCLUDE, cuts.replicated_wall)):
+            runtime.node.due_work.add_handler(queue, partial(feature._on_due, queue), clock)
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -88,7 +94,7 @@ class NativePort(Feature):
         node, table = self._runtime.node, self._registry.live(changed_table_of(entry))
         if table is not None and parse_storage_name(table.name) is not None:
             key, previous = records_of(entry)[-1]
-            item = Value(record_of(previous)[HEAD_BYTES:]).data
+            item = without_undo(Value(record_of(previous)[HEAD_BYTES:]).data) or b""
             if ITEM_END in item:
                 node.records.due.add(RELEASE, node.env.wall, key, item)
 

@@ -4,7 +4,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.api.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, RateLimited
+from kvorum.api.dynamodb.errors import RESOURCE_NOT_FOUND, DeadlineMissed, Failure, RateLimited
 from kvorum.errors import CONFLICT, EXPIRED, OVERLOADED, THROTTLED, UNKNOWN_TABLE
 from kvorum.model.records.record import Value
 from kvorum.protocol.outcomes import asks_for_preparation
@@ -59,7 +59,7 @@ def failure_for_code(code: int, text: str) -> Failure:
             "ThrottlingException", "Rate of requests exceeds the allowed throughput."
         )
     if code == EXPIRED:
-        return Failure("InternalServerError", MISSED_DEADLINE)
+        return DeadlineMissed("InternalServerError", MISSED_DEADLINE)
     if code == OVERLOADED:
         return Failure("ServiceUnavailable", text)
     return Failure("InternalServerError", text)

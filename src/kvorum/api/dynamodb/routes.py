@@ -7,11 +7,13 @@ from kvorum.api.dynamodb.errors import Failure
 from kvorum.api.dynamodb.items import batch, operations, query, transactions
 from kvorum.api.dynamodb.leader_functions import encode
 from kvorum.api.dynamodb.partiql import execute
+from kvorum.api.dynamodb.partiql.batch import batch_execute_statement
 from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.streams import operations as streams
 from kvorum.api.dynamodb.tables import operations as tables
-from kvorum.api.dynamodb.tables import tags, unsupported
+from kvorum.api.dynamodb.tables import recovery, tags, unsupported
 from kvorum.api.dynamodb.tables.alternatives import not_supported
+from kvorum.model.dynamodb_names import COPY_HEADER
 
 
 def _describe_limits(call: ApiCall) -> Steps[bytes]:
@@ -26,7 +28,9 @@ def _describe_limits(call: ApiCall) -> Steps[bytes]:
 def _describe_endpoints(call: ApiCall) -> Steps[bytes]:
     """DescribeEndpoints: return the address to which the client sent this request."""
     yield from ()
-    return encode({"Endpoints": [{"Address": call.client.host(), "CachePeriodInMinutes": 1440}]})
+    endpoints = [{"Address": call.client.host(), "CachePeriodInMinutes": 1440}]
+    extensions = {"AcceptsUnindexedItems": True} if call.client.header(COPY_HEADER) else {}
+    return encode({"Endpoints": endpoints, **extensions})
 
 
 def _search_vectors(call: ApiCall) -> Steps[bytes]:
@@ -49,12 +53,13 @@ def unknown_operation(call: ApiCall) -> Steps[bytes]:
 
 
 OPERATIONS: Final[dict[bytes, Operation]] = {
-    b"BatchExecuteStatement": execute.batch_execute_statement,
+    b"BatchExecuteStatement": batch_execute_statement,
     b"BatchGetItem": batch.batch_get_item,
     b"BatchWriteItem": batch.batch_write_item,
     b"CreateTable": tables.create_table,
     b"DeleteItem": operations.delete_item,
     b"DeleteTable": tables.delete_table,
+    b"DescribeContinuousBackups": recovery.describe_continuous_backups,
     b"DescribeEndpoints": _describe_endpoints,
     b"DescribeLimits": _describe_limits,
     b"DescribeTable": tables.describe_table,
@@ -72,6 +77,7 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"TransactGetItems": transactions.transact_get_items,
     b"TransactWriteItems": transactions.transact_write_items,
     b"UntagResource": tags.untag_resource,
+    b"UpdateContinuousBackups": recovery.update_continuous_backups,
     b"UpdateItem": operations.update_item,
     b"UpdateTable": tables.update_table,
     b"UpdateTimeToLive": tables.update_time_to_live,

@@ -27,6 +27,12 @@ class ApiRuntime(ABC):
 
     def __init__(self, node: Node) -> None:
         self.node = node
+        self.started_as_emulator = False  # Set by ``kvorum dynamodb``.
+
+    @property
+    def is_emulator(self) -> bool:
+        """Whether the node imitates AWS for tests. That ends when another node joins it."""
+        return self.started_as_emulator and len(self.node.ring.topology.members) == 1
 
     @abstractmethod
     def access(self) -> Access | None:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from kvorum.api.dynamodb.api_call import ApiCall, Operation
 from kvorum.api.dynamodb.errors import Failure, invalid
-from kvorum.api.dynamodb.items.operations import check_write, write_of
+from kvorum.api.dynamodb.items.operations import check_write, copied_write_of, write_of
 from kvorum.api.dynamodb.key_reports import report_writes
 from kvorum.api.dynamodb.leader_functions import ITEM_CHANGED, TOUCH_ITEM, encode
 from kvorum.api.dynamodb.runtime import Steps
@@ -80,6 +80,7 @@ class TableRequest(msgspec.Struct, rename="pascal"):
 
     table_name: str
     items: list[msgspec.Raw] = []
+    allows_unindexed: bool = False  # Whether the items may be older than the table's indexes.
     restoring: Restoring | None = None
     limits: list[tuple[str, int]] = []
     # For ``SwapItem``: the item's key, its expected digest, and the expected storage table.
@@ -145,10 +146,11 @@ def load_items(call: ApiCall) -> Steps[bytes]:
         raise invalid(f"At most {LOAD_ITEMS_MAX} items can be loaded at once")
     if request.restoring is None:
         table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
-        outcomes = yield from _put_items(call, table, request.items)
+        outcomes = yield from _put_items(call, table, request.items, request.allows_unindexed)
     else:
         record, table = yield from _open_restored(call, request)
-        outcomes = yield from _put_items(call, table, request.items)
+        outcomes = yield from _put_items(call, table, request.items, allows_unindexed=True)
+        # Compatibility with 0.8.0: its leaders refuse an item that does not fit an index.
         for number, outcome in enumerate(outcomes):
             if outcome is not None and outcome.name == "ValidationException":
                 item = request.items[number]
@@ -186,9 +188,11 @@ def _swap_of(table: DynamoTable, request: TableRequest) -> ItemWrite:
 
 
 def _put_items(
-    call: ApiCall, table: DynamoTable, items: list[msgspec.Raw]
+    call: ApiCall, table: DynamoTable, items: list[msgspec.Raw], allows_unindexed: bool
 ) -> Steps[list[Failure | None]]:
-    prepared = yield from call.compute(call.body, lambda: [_put_of(table, item) for item in items])
+    prepared = yield from call.compute(
+        call.body, lambda: [_put_of(table, item, allows_unindexed) for item in items]
+    )
     writes = [put for put in prepared if isinstance(put, ItemWrite)]
     if len({write.storage_key for write in writes}) < len(writes):
         raise invalid("Provided list of item keys contains duplicates")
@@ -199,12 +203,15 @@ def _put_items(
     return [outcome if isinstance(outcome, Failure) else None for outcome in outcomes]
 
 
-def _put_of(table: DynamoTable, item: msgspec.Raw) -> ItemWrite | Failure:
+def _put_of(
+    table: DynamoTable, item: msgspec.Raw, allows_unindexed: bool = False
+) -> ItemWrite | Failure:
     """Validate an item as PutItem does, and return its write or the reason to refuse it."""
     body = encode({"TableName": table.name, "Item": item})
     try:
         request = decode(PutItem, body)
-        return write_of(table, request, check_write(request, len(body)))
+        check_write(request, len(body))
+        return copied_write_of(table, request) if allows_unindexed else write_of(table, request)
     except Failure as failure:
         return failure
 

@@ -84,6 +84,8 @@ class ServerRuntime(ApiRuntime):
         self._threads.shutdown()
 
 
-def add_native_port(driver: NodeDriver) -> None:
+def add_native_port(driver: NodeDriver, as_emulator: bool = False) -> None:
     """Let a node that has no connections yet serve DynamoDB operations on its native port."""
-    NativePort.add_to(ServerRuntime(driver))
+    runtime = ServerRuntime(driver)
+    runtime.started_as_emulator = as_emulator
+    NativePort.add_to(runtime)

@@ -142,7 +142,7 @@ def _load(call: ApiCall, record: TableRecord, items: list[msgspec.Raw]) -> Steps
     restoring = Restoring(record, token=call.new_put_id().hex())
 
     def run(operation: Operation, items: list[msgspec.Raw]) -> Steps[bytes]:
-        call.body = encode(TableRequest(record.name, items, restoring))
+        call.body = encode(TableRequest(record.name, items, restoring=restoring))
         return (yield from operation(call))
 
     yield from run(tool_operations.begin_restore, [])

@@ -21,7 +21,7 @@ from kvorum.api.dynamodb.schema.item_json import attributes_in
 from kvorum.api.dynamodb.schema.key_encoding import DIGEST_BYTES, key_bytes
 from kvorum.api.dynamodb.schema.request_types import Page, Scan
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.api.dynamodb.store.index_maintenance import ATTRIBUTE_END, escaped, index_entry_key
+from kvorum.api.dynamodb.store.index_maintenance import ATTRIBUTE_END, escaped, index_position
 from kvorum.api.dynamodb.store.table_scan import ring_segment_start
 from kvorum.base.overrides import override
 from kvorum.protocol.node import Node
@@ -219,7 +219,7 @@ class OrderedPage(PageView):
         count = len(held) if is_last else 0
         if held and index is not None and not is_last and not self._read.is_scan:
             # A Query need not read on, except for the items that have the same index key.
-            entries = [index_entry_key(index.schema, keys, b"") for keys, _ in held]
+            entries = [index_position(index.schema, keys, b"") for keys, _ in held]
             count = entries.index(entries[-1])
         ready, self._held = held[:count], held[count:]
         self.held_count = count + len(self._held)

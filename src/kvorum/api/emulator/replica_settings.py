@@ -11,7 +11,7 @@ from kvorum.api.dynamodb.leader_functions import encode
 from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.schema import request_types
 from kvorum.api.dynamodb.schema.request_validation import decode
-from kvorum.api.dynamodb.tables import tags, unsupported
+from kvorum.api.dynamodb.tables import recovery, tags
 from kvorum.api.dynamodb.tables.operations import with_tags
 from kvorum.api.emulator.selection import tables_in
 from kvorum.api.emulator.settings_store import ReplicaSettings, Settings, SettingsStore
@@ -24,11 +24,11 @@ Handler = Callable[[bytes, ReplicaSettings], bytes]
 def replica_operations(store: SettingsStore) -> dict[str, Operation]:
     """Return the operations whose effect depends on whether the caller's region is a replica's."""
     handlers: dict[str, tuple[Operation, Handler]] = {
-        "DescribeContinuousBackups": (unsupported.describe_continuous_backups, _describe_recovery),
+        "DescribeContinuousBackups": (recovery.describe_continuous_backups, _describe_recovery),
         "ListTagsOfResource": (tags.list_tags_of_resource, _list_tags),
         "TagResource": (tags.tag_resource, _tag),
         "UntagResource": (tags.untag_resource, _untag),
-        "UpdateContinuousBackups": (unsupported.update_continuous_backups, _update_recovery),
+        "UpdateContinuousBackups": (recovery.update_continuous_backups, _update_recovery),
     }
     return {name: partial(run_in_region, store, *pair) for name, pair in handlers.items()}
 
@@ -56,16 +56,16 @@ def _update_recovery(body: bytes, replica: ReplicaSettings) -> bytes:
     wanted = decode(
         request_types.UpdateContinuousBackups, body
     ).point_in_time_recovery_specification
-    days = wanted.recovery_period_in_days or unsupported.RECOVERY_DAYS
+    days = wanted.recovery_period_in_days or recovery.RECOVERY_DAYS
     replica.recovery_days = days if wanted.point_in_time_recovery_enabled else 0
     return _describe_recovery(body, replica)
 
 
 def _describe_recovery(body: bytes, replica: ReplicaSettings) -> bytes:
-    recovery: dict[str, object] = {"PointInTimeRecoveryStatus": "DISABLED"}
+    status: dict[str, object] = {"PointInTimeRecoveryStatus": "DISABLED"}
     if days := replica.recovery_days:
-        recovery = {"PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": days}
-    description = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
+        status = {"PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": days}
+    description = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": status}
     return encode({"ContinuousBackupsDescription": description})
 
 

@@ -36,10 +36,16 @@ class EmulatorApi(DynamoApi):
         behaviors: frozenset[Behavior],
     ) -> None:
         super().__init__(driver, config, loopback)
+        self.runtime.started_as_emulator = True
         self.emulator = Emulator(self.runtime, lambda: self.clients_open)
         names = {name.decode() for operations in SERVICES.values() for name in operations}
         names.update(self.emulator.operations)
         self._control = Control(self.emulator, native_address, behaviors, names)
+
+    @override
+    def knows_host(self, host: bytes) -> bool:
+        # In a container, the emulator replaces programs that are reached under any name.
+        return not self.loopback or super().knows_host(host)
 
     async def prepare(self) -> None:
         """Switch on the initial behaviors, before the port opens. Raises ``CommandFailed``."""
@@ -58,7 +64,7 @@ class EmulatorApi(DynamoApi):
 
     def _is_only_node(self) -> bool:
         """Return whether no other node has joined. If one has, the port serves the plain API."""
-        if len(self.driver.node.ring.topology.members) == 1:
+        if self.runtime.is_emulator:
             return True
         if self.emulator.strict.behaviors:
             ApiCall(self.state, self._control.stop).begin()

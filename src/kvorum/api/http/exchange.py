@@ -32,7 +32,7 @@ STATUS_LINES: Final[dict[int, bytes]] = {
         304: b"Not Modified", 400: b"Bad Request", 401: b"Unauthorized", 403: b"Forbidden",
         404: b"Not Found",
         405: b"Method Not Allowed", 408: b"Request Timeout", 409: b"Conflict",
-        411: b"Length Required", 412: b"Precondition Failed",
+        410: b"Gone", 411: b"Length Required", 412: b"Precondition Failed",
         413: b"Content Too Large", 414: b"URI Too Long", 415: b"Unsupported Media Type",
         417: b"Expectation Failed", 421: b"Misdirected Request",
         429: b"Too Many Requests", 431: b"Request Header Fields Too Large",

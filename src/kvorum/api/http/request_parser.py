@@ -340,7 +340,7 @@ class RequestReader:
             if server.is_open(self._url):
                 return
             shown = host[:100].decode("ascii", "backslashreplace")
-            raise HttpProblem("misdirected", f"Host is {shown}")
+            raise HttpProblem("misdirected", f"Host is {shown}, which the setting http_hosts lacks")
         if len(server.hosts_known) < HOSTS_KNOWN_MAX:
             server.hosts_known[host] = None
 

@@ -19,7 +19,8 @@ import structlog
 from kvorum.api.http.connection import HttpConnection
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpExchange, HttpResponse
-from kvorum.api.http.headers import Headers, is_local_host
+from kvorum.api.http.headers import Headers
+from kvorum.api.http.host_check import is_listed_host, is_network_host
 from kvorum.base.config import NodeConfig
 from kvorum.client.net.addresses import Address
 from kvorum.protocol.tenancy.tenants import address_tenant, largest_tenants
@@ -49,8 +50,7 @@ class HttpServer(ABC):
         self.driver = driver
         self.config = config
         self.access = driver.accepted.access  # None if no authentication is required.
-        # Whether the port listens on a loopback address. If so, the Host header of each request is
-        # checked, to prevent DNS rebinding attacks.
+        # Whether the port listens on a loopback address, where it accepts fewer Host headers.
         self.loopback = loopback
         # Whether the node is stopping, so that each response tells the client to reconnect.
         self.closing = False
@@ -237,8 +237,14 @@ class HttpServer(ABC):
         )
 
     def knows_host(self, host: bytes) -> bool:
-        """Return whether requests for this ``Host`` are meant for this node."""
-        return not self.loopback or is_local_host(host)
+        """Return whether requests for this ``Host`` are meant for this node (``host_check.py``)."""
+        if is_listed_host(host, self.config):
+            return True
+        if self.loopback:
+            return False
+        if self.access is not None and self.access.is_required:
+            return True  # A web page has no credentials.
+        return is_network_host(host, self.config, self.driver.node.ring.topology)
 
     def is_open(self, url: bytes) -> bool:
         """Return whether this URL may be requested with any ``Host`` header."""

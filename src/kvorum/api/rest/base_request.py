@@ -1,16 +1,19 @@
 """The base classes of the REST requests that are passed on to the node."""
 
 from abc import abstractmethod
+from collections.abc import Callable
 from typing import Any
 
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.api.http.headers import accepts_gzip
+from kvorum.api.http.liveness_check import POLL_SECONDS
 from kvorum.api.rest.responses import answer_failure, answer_problem, problem_code
-from kvorum.api.rest.url_parsing import RequestHead
+from kvorum.api.rest.url_parsing import Options, RequestHead
 from kvorum.base.overrides import override
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
+from kvorum.wire.client_frames import DEFAULT, READ_FIRST
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, Message
@@ -105,6 +108,16 @@ class AdmittedRequest(NodeRequest):
         else:
             limit.wait(self, self._on_admission, tenant=self.connection.tenant)
 
+    def _put_flags(self, options: Options, context: bytes) -> int:
+        """Return ``READ_FIRST`` if a put replaces the key's current values, and otherwise 0."""
+        if context:
+            return 0
+        if options.replace != DEFAULT:
+            return READ_FIRST if options.replace else 0
+        # Compatibility with 0.8.0: its 404 has no context, so a client that has read a missing key
+        # there sends none. That put must not replace a value that was written after the read.
+        return READ_FIRST if self.connection.driver.node.is_upgraded else 0
+
     def _on_admission(self, may_start: bool) -> None:
         try:
             if may_start:
@@ -115,6 +128,26 @@ class AdmittedRequest(NodeRequest):
             self.finish(self.api.answer_problem(problem))
         except Exception as error:
             self.connection.on_fault(error)
+
+    def _send_again_if_awaited(self, send: Callable[[], None], refuse: Callable[[], None]) -> None:
+        """Call ``send`` in a moment, or ``refuse`` if the client may have given up.
+
+        If this node has stalled, it needs the pause to notice a closed connection.
+        """
+        connection = self.connection
+
+        def decide() -> None:
+            if self.done or connection.closed:
+                return
+            connection.driver.begin()
+            try:
+                (refuse if connection.has_eof else send)()
+            except HttpProblem as problem:
+                self.finish(self.api.answer_problem(problem))
+            except Exception as error:
+                connection.on_fault(error)
+
+        connection.driver.loop.call_later(POLL_SECONDS, decide)
 
     def _overload_response(self) -> HttpResponse:
         """Return the response to a request that was not started."""

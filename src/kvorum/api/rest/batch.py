@@ -6,6 +6,8 @@ the status that the operation would have had as a single request, and its header
 fields. The batch itself has status 200 even if operations fail.
 """
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -70,6 +72,7 @@ class BatchRequest(AdmittedRequest):
 
     __slots__ = (
         "_bytes",
+        "_frame_makers",
         "_in_flight",
         "_next",
         "_operations",
@@ -86,6 +89,8 @@ class BatchRequest(AdmittedRequest):
         self._results: list[Result] = []
         # Operations in flight, by request id: the result to fill in, and the put (None for a get).
         self._in_flight: dict[int, tuple[Result, SentPut | None]] = {}
+        # For each put in flight, by request id, the function that encodes an attempt.
+        self._frame_makers: dict[int, Callable[[int], bytes]] = {}
         self._next = 0  # Index of the first operation that has not been started.
         self._bytes = 0
         self._window = GET_WINDOW
@@ -149,8 +154,8 @@ class BatchRequest(AdmittedRequest):
         options = operation_options(operation)
         content_type = operation_content_type(operation)
         value = b""
-        refuse_replace_with_context(options.replace, context)
-        flags = READ_FIRST if options.replace else 0
+        refuse_replace_with_context(options.replace == 1, context)
+        flags = self._put_flags(options, context)
         if operation.op == "delete":
             flags = TOMBSTONE if context else TOMBSTONE | READ_FIRST
         elif operation.op == "touch":
@@ -159,21 +164,38 @@ class BatchRequest(AdmittedRequest):
             raise HttpProblem("bad_body", "a put operation requires the field 'value'")
         else:
             value = json_bytes("value", operation.value)
-        connection = self.connection
-        node = connection.driver.node
+        node = self.connection.driver.node
         sent = self.api.put_ids.send(
             operation_put_id(operation), node.env.wall, node.handshakes.steady
         )
+        fields = flags, self._table, key, sort_key, context, value, content_type, options
+        self._send_put(result, sent, lambda number: sent.frame(number, *fields))
+
+    def _send_put(self, result: Result, sent: SentPut, frame_of: Callable[[int], bytes]) -> None:
+        connection = self.connection
         number = connection.number_request(self)
         self._in_flight[number] = result, sent
-        frame = sent.frame(
-            number, flags, self._table, key, sort_key, context, value, content_type, options
-        )
-        connection.driver.node.submit(connection, frame[LENGTH_BYTES:])
+        self._frame_makers[number] = frame_of
+        sent.set_deadline(connection.driver.node, self._table)
+        connection.driver.node.submit(connection, frame_of(number)[LENGTH_BYTES:])
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
+        sent = self._in_flight[number][1]
+        if sent is not None and sent.may_send_again(self.connection.driver.node, frame):
+            refuse = partial(self._finish_operation, number, frame)
+            self._send_again_if_awaited(partial(self._send_again, number), refuse)
+        else:
+            self._finish_operation(number, frame)
+
+    def _send_again(self, number: int) -> None:
         result, sent = self._in_flight.pop(number)
+        assert sent is not None
+        self._send_put(result, sent, self._frame_makers.pop(number))
+
+    def _finish_operation(self, number: int, frame: bytes) -> None:
+        result, sent = self._in_flight.pop(number)
+        self._frame_makers.pop(number, None)
         payload = frame[LENGTH_BYTES:]
         if sent is None:
             self._bytes += len(payload)
@@ -267,8 +289,7 @@ def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None
     else:
         outcome.status = 300
         outcome.siblings = [sibling_document(sibling) for sibling in siblings]
-    if found.known or found.resolution == Resolution.ATOMIC:
-        outcome.context = to_base64url(found.context).decode()
+    outcome.context = to_base64url(found.context).decode()
     if found.resolution == Resolution.ATOMIC:
         outcome.time = msgspec.UNSET  # The clock field holds a Raft log index, not a time.
     outcome.etag = etag_of(found).decode()

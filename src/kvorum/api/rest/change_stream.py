@@ -16,13 +16,14 @@ only the last change of a batch has an id. The request's headers select one of f
   events without data to the page, and reconnects only after a network error. It therefore gets no
   such events, and its response ends by closing the connection before the last chunk.
 
-An HTTP error closes an ``EventSource`` permanently, and the web page cannot read the reason. Two
-kinds of errors are therefore reported with status 200:
+An HTTP error closes an ``EventSource`` permanently. After a transient error, such as an outage, a
+shutdown or a rate limit, the response therefore has status 200, and tells the ``EventSource`` to
+reconnect a little later.
 
-- If the changes after the position are no longer retained, or the position belongs to another
-  table or cluster, the response starts with an ``anew`` event, followed by all retained changes.
-- After a transient error, such as an outage, a shutdown or a rate limit, the response tells the
-  ``EventSource`` to reconnect a little later.
+There is a *gap* if the changes after the position are no longer retained, or the position belongs
+to another table or cluster. That is an HTTP error, because a reader that only has ``onmessage``
+would not notice an event. So nothing is sent before the position has been accepted. A reader that
+passes ``on_gap=anew`` instead gets an ``anew`` event, followed by all retained changes.
 """
 
 from abc import abstractmethod
@@ -46,7 +47,7 @@ from kvorum.api.rest.responses import problem_code
 from kvorum.api.rest.url_parsing import CHANGES, WAIT_SECONDS_MAX, RequestHead, parse_target
 from kvorum.base.overrides import override
 from kvorum.client.ops.requests import decode_failure
-from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET, THROTTLED, QuorumNotMet
+from kvorum.errors import CHANGES_LOST, FAILURES, QUORUM_NOT_MET, THROTTLED, QuorumNotMet
 from kvorum.features.table_activity import WAKE_INTERVAL_US
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.quorum import Resolution
@@ -61,13 +62,14 @@ FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\n
 # A browser would make a second tab wait for the cache entry of a stream that never completes.
 UNCACHED_FIELDS: Final = FIELDS.replace(b"no-cache", b"no-store")
 RETRY: Final = b"retry: 100\n\n"  # Tells an ``EventSource`` to reconnect after 100 ms.
-RESTART_EVENT: Final = (
-    b'event: anew\ndata: {"detail":"the changes after Last-Event-ID are no longer retained, or '
-    b'the id is from another cluster; the feed restarts with the oldest retained change"}\n\n'
+DISCARDED: Final = (
+    "the changes after Last-Event-ID are no longer retained, or the id is from another cluster"
 )
-OTHER_TABLE_EVENT: Final = (
-    b'event: anew\ndata: {"detail":"the table was dropped and created again, or the id is from '
-    b'another table or cluster; the feed restarts with the oldest retained change"}\n\n'
+OTHER_TABLE: Final = (
+    "the table was dropped and created again, or the id is from another table or cluster"
+)
+RESTART_EVENT: Final = (
+    b'event: anew\ndata: {"detail":"%b; the feed restarts with the oldest retained change"}\n\n'
 )
 # ``onmessage`` does not receive named events. The space after the colon is optional, and is left
 # out so that programs which take every line with "data: " for a change skip this event too.
@@ -176,16 +178,19 @@ def _comment(text: str) -> bytes:
 
 
 class _FeedRequest(StreamedRequest):
-    """Reads the change feed from the node, and recovers from a position that the node rejects."""
+    """Reads the change feed from the node, and handles a position that the node rejects."""
 
     __slots__ = (
         "_checkpoint", "_given_id", "_is_canceled", "_is_id_current", "_last_id", "_position",
-        "_restart_event", "_until", "_wait_seconds",
+        "_restart_event", "_restarts_at_gap", "_until", "_wait_seconds",
     )  # fmt: skip
 
     def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
-        parameters = parse_query(head.query, ("wait", "last_event_id", "lastEventId"))
+        parameters = parse_query(head.query, ("wait", "last_event_id", "lastEventId", "on_gap"))
+        if parameters.get("on_gap", b"error") not in (b"error", b"anew"):
+            raise HttpProblem("bad_query", "on_gap must be error or anew")
+        self._restarts_at_gap = parameters.get("on_gap") == b"anew"
         self._wait_seconds = int_parameter("wait", parameters, 0, WAIT_SECONDS_MAX, NO_WAIT)
         self._until = self.connection.driver.env.now + max(self._wait_seconds, 0) * 1_000_000
         # The newest event id that the reader has. Empty if it has none yet. An ``EventSource``
@@ -214,6 +219,15 @@ class _FeedRequest(StreamedRequest):
     def _has_time_left(self) -> bool:
         return self.connection.driver.env.now < self._until
 
+    @property
+    def _stays_open(self) -> bool:
+        return False
+
+    @property
+    def _may_wait(self) -> bool:
+        """Whether the next query may wait. A shutdown may end a wait before it has a position."""
+        return self._position[0] >= 0
+
     @override
     def waits_for_changes(self) -> bool:
         return True
@@ -222,8 +236,10 @@ class _FeedRequest(StreamedRequest):
     def begin(self) -> None:
         self._table = self.api.table_id(self._head.table)
         given = self._given_id
-        if given.table_id not in (b"", self._table):
-            self._restart(OTHER_TABLE_EVENT)
+        if self.connection.driver.node.tables.live(self._table).resolution != Resolution.ATOMIC:
+            self._send_next()  # The node explains that the table has no change feed.
+        elif given.table_id not in (b"", self._table):
+            self._on_gap(OTHER_TABLE)
         elif given.checkpoint_key:
             self.api.checkpoints.load(given.checkpoint_key, partial(self._resume, self._on_loaded))
         else:
@@ -249,22 +265,33 @@ class _FeedRequest(StreamedRequest):
         if isinstance(checkpoint, QuorumNotMet):
             self._on_error(ControlRefused(0, QUORUM_NOT_MET, str(checkpoint)))
         elif checkpoint is None or (position := position_of(self._given_id, checkpoint)) is None:
-            self._restart(RESTART_EVENT)
+            self._on_gap(DISCARDED)
         else:
             self._position, self._checkpoint = position, checkpoint
             self._send_next()
 
-    def _restart(self, event: bytes) -> None:
-        self._restart_event = event
-        self._position = [OLDEST]
-        self._send_next()
+    def _on_gap(self, reason: str) -> None:
+        if self._restarts_at_gap:
+            self._restart_event = RESTART_EVENT % reason.encode()
+            self._position = [OLDEST]
+            self._send_next()
+        else:
+            self._on_error(ControlRefused(0, CHANGES_LOST, reason))
 
     @override
     def _send_next(self) -> None:
         wait_ms = min(self._milliseconds_until(self._until), WAIT_SECONDS_MAX * 1000)
-        if self._position[0] < 0:
-            wait_ms = 0  # Learn the position first, because a shutdown may end the wait.
-        self._send(ChangesQuery(0, self._table, self._position, wait_ms))
+        query = ChangesQuery(0, self._table, self._position, wait_ms if self._may_wait else 0)
+        query.knows_changes_lost = True
+        query.confirms_end = not self._stays_open and self._position[0] >= 0
+        self._send(query)
+
+    def _is_unfinished(self, batch: ChangesAnswer) -> bool:
+        """Return whether a response must not end with a batch, because it would look like the end.
+
+        A node reads only a page of the logs at a time, which can be full of other tables' entries.
+        """
+        return bool(batch.unread) and not (batch.changes or self._stays_open or self.api.closing)
 
     def _identify(self, batch: ChangesAnswer) -> None:
         """Find the event id for the position after a batch, and then pass the batch on."""
@@ -303,11 +330,10 @@ class _FeedRequest(StreamedRequest):
             super().on_message(message)
 
     def _on_refused(self, refusal: ControlRefused) -> None:
-        if refusal.code == BAD_REQUEST and self._position[0] >= 0:
-            # If the position was not the reason for the rejection, the node also rejects the
-            # oldest position, and that second error is reported.
-            self._restart(RESTART_EVENT)
-        elif self.api.closing and refusal.code == QUORUM_NOT_MET and self._position[0] >= 0:
+        is_interrupted = self.api.closing and self._has_time_left and self._position[0] >= 0
+        if refusal.code == CHANGES_LOST and self._position[0] >= 0:
+            self._on_gap(DISCARDED)
+        elif refusal.code == QUORUM_NOT_MET and is_interrupted:
             # The node is stopping. End the wait, so that the client continues on another node.
             self._until = 0
             self._on_batch(ChangesAnswer(0, position=self._position, changes=[]), self._last_id)
@@ -330,6 +356,9 @@ class ChangeBatch(_FeedRequest):
     @override
     def _on_batch(self, batch: ChangesAnswer, event_id: bytes) -> None:
         self._last_id = event_id
+        if self._is_unfinished(batch):
+            self.limit_time(1, self._send_next)
+            return
         if not batch.changes and not self._restart_event and self._has_time_left:
             self._send_next()
             return
@@ -357,8 +386,15 @@ class EventStream(_FeedRequest):
         self._is_stalled = False  # True while the reader has not read the earlier events.
 
     @property
+    @override
     def _stays_open(self) -> bool:
         return self._reader is not Reader.ONE_BATCH
+
+    @property
+    @override
+    def _may_wait(self) -> bool:
+        """The first query does not wait, so that the reader soon learns that it is connected."""
+        return self._has_head and self._position[0] >= 0
 
     @override
     def begin(self) -> None:
@@ -369,11 +405,6 @@ class EventStream(_FeedRequest):
             if doubt is not None or self._last_id:
                 self._request_reconnect(str(doubt or "the table does not exist"))
                 return
-        elif self._last_id and table.resolution is Resolution.ATOMIC:
-            # The reader learns at once that it is connected. An id from the URL becomes its last
-            # id, so that it does not report an empty one with the changes that have no id.
-            is_in_url = not self._head.headers.get(b"last-event-id")
-            self._write(self._id_without_event() if is_in_url else b"")
         super().begin()
 
     def _id_without_event(self) -> bytes:
@@ -382,6 +413,12 @@ class EventStream(_FeedRequest):
 
     @override
     def _on_batch(self, batch: ChangesAnswer, event_id: bytes) -> None:
+        is_first = not self._has_head
+        if is_first and self._last_id:
+            # An id from the URL becomes the reader's last id, so that it does not report an empty
+            # one with the changes that have no id.
+            is_in_url = not self._head.headers.get(b"last-event-id")
+            self._write(self._id_without_event() if is_in_url else b"")
         events = change_events(batch.changes)
         if events or event_id != self._last_id:
             self._last_id = event_id
@@ -390,11 +427,13 @@ class EventStream(_FeedRequest):
         restart, self._restart_event = self._restart_event, b""
         data = restart + b"\n".join(events)
         is_complete = bool(batch.changes or restart) and not self._stays_open
-        if is_complete or not self._has_time_left or self.api.closing:
+        is_over = not self._has_time_left and not self._is_unfinished(batch)
+        if is_complete or is_over or self.api.closing:
             self._end(data or self._id_without_event())
             return
-        self._write(data or HEARTBEAT)
-        if batch.changes:
+        if data or not is_first:
+            self._write(data or HEARTBEAT)
+        if batch.changes or self._is_unfinished(batch):
             # The pause lets the output reach the socket, which shows whether the reader keeps up.
             # It also collects the changes of a busy table, because a read visits every partition.
             self.limit_time(1 if batch.unread else WAKE_INTERVAL_US // 1000, self._continue)

@@ -1,12 +1,13 @@
-"""``POST /tables/NAME/keys/KEY``: updates elements of a set or map, or adds to a counter."""
+"""``POST /tables/NAME/keys/KEY``: updates elements of a set or map, or adds to a number."""
 
 from typing import Any, Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.headers import require_json
-from kvorum.api.rest.keys import KeyPut
+from kvorum.api.rest.keys import JSON_TYPE, KeyPut
 from kvorum.api.rest.request_schemas import decode_body
 from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
@@ -18,30 +19,35 @@ from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, REMOVE_EQUAL_JSON,
 
 
 class Change(msgspec.Struct, forbid_unknown_fields=True):
-    """An update of a set, map or counter.
+    """An update of a set, map, counter or atomic number.
 
     A set accepts `add` and `remove` with lists of elements. A map accepts `set` with fields, and
-    `remove` with a list of field names. A counter accepts `add` with an integer.
+    `remove` with a list of field names. A counter accepts `add` with an integer. A key of an atomic
+    table accepts `add` with any number, and the bounds `at_least` and `at_most` for the sum.
     """
 
     set: dict[str, msgspec.Raw] = {}
-    # Elements to add to a set, or the amount to add to a counter.
-    add: list[msgspec.Raw] | int = []
+    # Elements to add to a set, or the amount to add to a number.
+    add: list[msgspec.Raw] | int | float = []
     remove: list[msgspec.Raw] = []
+    at_least: int | float | UnsetType = UNSET
+    at_most: int | float | UnsetType = UNSET
 
 
 _change = msgspec.json.Decoder(Change)
+_raw_fields = msgspec.json.Decoder(dict[str, msgspec.Raw])
 USAGE_BY_RESOLUTION: Final = {
     Resolution.SET: 'a set takes {"add": [ELEMENT, ...], "remove": [ELEMENT, ...]}',
     Resolution.MAP: 'a map takes {"set": {NAME: VALUE, ...}, "remove": [NAME, ...]}',
-    Resolution.COUNTER: 'a counter takes {"add": NUMBER}',
+    Resolution.COUNTER: 'a counter takes {"add": INTEGER}',
+    Resolution.ATOMIC: 'an atomic table takes {"add": NUMBER}, and optionally at_least and at_most',
 }
 
 EMPTY_UPDATE: Final = "the update is empty; specify an element, or use PATCH to set only the expiry"
 
 
 class KeyChange(KeyPut):
-    """A request that updates a set, map or counter."""
+    """A request that updates a set, map, counter or atomic number."""
 
     __slots__ = ()
 
@@ -54,11 +60,13 @@ class KeyChange(KeyPut):
         """Convert the JSON body to the native encoding of an update, and send the put."""
         table = self.api.table_named(self._head.table.decode("latin-1"))
         resolution = table.resolution if table else Resolution.SET
-        # Parse the body only if the table holds sets, maps or counters. For any other table, the
-        # node rejects the update with a message that is more helpful than a parse error.
-        if resolution >= Resolution.SET:
+        # For a table of any other type, the node rejects the update with a message that is more
+        # helpful than a parse error.
+        if resolution is Resolution.ATOMIC:
+            self.body, self._content_type = encode_change(self.body, resolution), JSON_TYPE
+        elif resolution >= Resolution.SET:
             self.body = encode_change(self.body, resolution)
-            if self.options.ttl_seconds and resolution is not Resolution.COUNTER:
+            if self.options.ttl and resolution is not Resolution.COUNTER:
                 self.body = with_option(self.body, EXACT_LIFETIME)
         super().begin()
 
@@ -73,12 +81,20 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
         change = decode_body(_change, body)
     except HttpProblem as problem:
         raise HttpProblem("bad_body", f"{usage}: {problem.detail}") from None
+    if resolution is Resolution.ATOMIC:
+        if change.set or change.remove or isinstance(change.add, list):
+            raise HttpProblem("bad_body", usage)
+        # Pass on the text of the numbers, which may have more digits than a float.
+        texts = decode_body(_raw_fields, body)
+        return b" ".join(bytes(texts.get(name, b"")) for name in ("add", "at_least", "at_most"))
+    if change.at_least is not UNSET or change.at_most is not UNSET:
+        raise HttpProblem("bad_body", f"{usage}; bounds need an atomic table")
     if resolution is Resolution.COUNTER:
         if change.set or change.remove or not isinstance(change.add, int):
             raise HttpProblem("bad_body", usage)
         return b"%d" % change.add
     is_map = resolution is Resolution.MAP
-    if isinstance(change.add, int) or (change.add if is_map else change.set):
+    if not isinstance(change.add, list) or (change.add if is_map else change.set):
         raise HttpProblem("bad_body", usage)
     try:
         remove: list[Any] = [JSON.decode(bytes(element)) for element in change.remove]

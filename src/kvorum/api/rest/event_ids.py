@@ -4,12 +4,12 @@ An id holds a position, which is one Raft log index for each partition, and the 
 is the base64url encoding of these parts:
 
 1. The indexes, as decimal numbers with commas, compressed with zlib.
-2. The table's id. Releases up to 0.6.0 omit it, and ignore everything after the first part.
+2. The table's id. An id that a reader has stored from 0.6.0 or earlier lacks it.
 
 With many partitions, no encoding of the indexes fits through a proxy. A *relative* id therefore
 refers to a **checkpoint**, which is a position that the cluster stores (``checkpoints.py``):
 
-1. ``RELATIVE`` in place of the indexes. It is not a position, so an older node restarts the feed.
+1. ``RELATIVE`` in place of the indexes.
 2. The table's id.
 3. The checkpoint's key.
 4. The differences from the checkpoint's indexes, encoded like the indexes.

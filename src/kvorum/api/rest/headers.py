@@ -74,7 +74,8 @@ def decode_context(text: bytes, name: str = "X-Kvorum-Context") -> bytes:
             f"{name} is not base64url; send the value that a GET or PUT returned, unchanged",
         ) from None
     if not context:
-        raise HttpProblem("bad_context", f"{name} is empty; leave it out if you have no context")
+        problem = f"{name} is empty; send the context of a GET, which a 404 has too"
+        raise HttpProblem("bad_context", problem)
     return context
 
 

@@ -95,15 +95,19 @@ class KeyRequest(AdmittedRequest):
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
-        self.finish(self._answer_of(frame))
+        self._on_response(frame, b"")
+
+    def _on_response(self, frame: bytes, trace_fields: bytes) -> None:
+        answer = self._answer_of(frame)
+        self.finish(
+            answer._replace(fields=answer.fields + trace_fields) if trace_fields else answer
+        )
 
     @override
     def on_message(self, message: Message) -> None:
         """Send the node's response with trace headers, or send an error if the node refused."""
         if isinstance(message, TraceAnswer):
-            answer = self._answer_of(frame(message.answer))
-            steps = trace_lines(message.events, self.api.names)
-            self.finish(answer._replace(fields=answer.fields + steps))
+            self._on_response(frame(message.answer), trace_lines(message.events, self.api.names))
             return
         # The node did not start the request, so it is safe to forget the put's deduplication id.
         self.cancel()
@@ -207,8 +211,8 @@ class KeyPut(KeyRequest):
             if b"x-kvorum-put-id" in headers:
                 self._supplied_id = parse_put_id(headers[b"x-kvorum-put-id"])
             self.traced = wants_trace(headers)
-        refuse_replace_with_context(self.options.replace, self._context)
-        self._flags = READ_FIRST if self.options.replace else 0
+        refuse_replace_with_context(self.options.replace == 1, self._context)
+        self._flags = 0
         if method == b"DELETE":
             self._flags = TOMBSTONE if self._context else TOMBSTONE | READ_FIRST
         elif self._context and method != b"PUT":
@@ -236,17 +240,20 @@ class KeyPut(KeyRequest):
             if self._table in self.connection.driver.node.registry.plain:
                 refuse_conditions(self._conditions)
             context = condition_of(self._conditions)
-            refuse_replace_with_context(self.options.replace or self._context != b"", context)
+            refuse_replace_with_context(self.options.replace == 1 or self._context != b"", context)
             self._context = context
+        if self._head.method == b"PUT":
+            self._flags = self._put_flags(self.options, self._context)
         super()._send_next()
 
     @override
     def _frame(self) -> bytes:
         head = self._head
         node = self.connection.driver.node
-        self._sent = sent = self.api.put_ids.send(
+        self._sent = sent = self._sent or self.api.put_ids.send(
             self._supplied_id, node.env.wall, node.handshakes.steady
         )
+        sent.set_deadline(node, self._table)
         value = ANY_VALUE if self._flags & TOUCH else self.body
         return sent.frame(
             self._number,
@@ -259,6 +266,15 @@ class KeyPut(KeyRequest):
             self._content_type,
             self.options,
         )
+
+    @override
+    def _on_response(self, frame: bytes, trace_fields: bytes) -> None:
+        assert self._sent is not None
+        if self._sent.may_send_again(self.connection.driver.node, frame):
+            refuse = partial(super()._on_response, frame, trace_fields)
+            self._send_again_if_awaited(super()._send_next, refuse)
+        else:
+            super()._on_response(frame, trace_fields)
 
     @override
     def _answer_of(self, frame: bytes) -> HttpResponse:

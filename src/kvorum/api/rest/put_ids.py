@@ -11,6 +11,11 @@ new client id, so that the id of that put is never settled.
 
 An HTTP library or proxy may repeat a PUT or DELETE whose response was lost, and the repeated
 request gets a new id. Generated ids therefore come from the counter range for repeatable puts.
+
+A client that gives up may write a newer value through another node. A put with a generated id
+therefore has a short deadline (``wire/put_deadlines.py``), and after missing it is sent again only
+if its client is still connected. A put with a supplied id cannot have one, because its retries must
+be searched for (``protocol/requests/duplicate_search.py``).
 """
 
 from collections.abc import Callable
@@ -18,21 +23,38 @@ from typing import Final
 
 from kvorum.api.rest.headers import PutId
 from kvorum.api.rest.url_parsing import Options
-from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
+from kvorum.errors import EXPIRED, NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
 from kvorum.model.records.record import REPEATABLE
+from kvorum.protocol.node import Node
 from kvorum.protocol.outcomes import allowing_for_write
-from kvorum.wire.client_frames import CODE_OFFSET, REPORT_READ, RESENT, put_frame
+from kvorum.wire.client_frames import (
+    CODE_OFFSET,
+    REPORT_READ,
+    RESENT,
+    TABLE_TTL_FIRST,
+    TOUCH,
+    put_frame,
+)
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
+from kvorum.wire.put_deadlines import EXPIRED_TEXT, code_at_most
 
 CLIENT_ID_BYTES: Final = 8
 # The refusal codes that map to HTTP status 503.
 UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
+# The time that nodes get to start the first attempt of a put, unless the table's writes are slow.
+START_WITHIN_US: Final = 100_000
+START_WITHIN_US_PER_BYTE: Final = 1
+START_WITHIN_GROWTH: Final = 3  # Each further attempt gets this many times as long.
+_EXPIRED_TEXT: Final = EXPIRED_TEXT.partition(";")[0].encode()
 
 
 class SentPut:
     """A put in flight, from when it is sent to the node until the client gets its outcome."""
 
-    __slots__ = ("_clock_offset", "_ids", "_open", "put_id")
+    __slots__ = (
+        "_clock_offset", "_ids", "_in_doubt", "_open", "_sent_at", "_start_within", "_table",
+        "put_id",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -48,6 +70,41 @@ class SentPut:
         # this put's id.
         self._open = open_ids
         self.put_id = put_id
+        self._in_doubt = open_ids is None  # Whether an earlier attempt may have been applied.
+        self._table = b""
+        # When the current attempt was sent, on the node's steady clock, and how much later it
+        # expires. Both are 0 for a put without a deadline.
+        self._sent_at = self._start_within = 0
+
+    def set_deadline(self, node: Node, table: bytes) -> None:
+        """Give the next attempt a deadline, if the put can have one."""
+        # Compatibility with 0.8.0: its forwarder would hold an expired put for a frozen leader.
+        if self._open is None or not (node.is_upgraded or table in node.registry.plain):
+            return
+        self._table, self._sent_at = table, node.handshakes.steady
+        self._start_within = START_WITHIN_GROWTH * self._start_within or max(
+            START_WITHIN_US, 2 * self._ids.usual_us.get(table, 0)
+        )
+
+    def may_send_again(self, node: Node, frame: bytes) -> bool:
+        """Note a response, and return whether the put has only missed its attempt's deadline."""
+        if not self._start_within:
+            return False
+        kind, now = frame[LENGTH_BYTES], node.handshakes.steady
+        self._ids.note_duration(self._table, min(now - self._sent_at, self._start_within))
+        if kind == UNKNOWN and self._table not in node.registry.plain:
+            # Text as a code: a forwarding node removes the code if another attempt is unanswered.
+            # The Raft log recognizes the put if that attempt was applied.
+            has_expired = _EXPIRED_TEXT in frame
+            self._in_doubt = True
+        else:
+            has_expired = kind == REFUSED and frame[LENGTH_BYTES + CODE_OFFSET] == EXPIRED
+        age = now - self._first_sent
+        return has_expired and age < 2 * node.requests.timeout_us
+
+    @property
+    def _first_sent(self) -> int:
+        return max(self.put_id.first_sent + self._clock_offset, 0)
 
     @property
     def lowest_open(self) -> int:
@@ -67,7 +124,11 @@ class SentPut:
         options: Options,
     ) -> bytes:
         """Return the put as a native client would send it."""
-        client, counter, first_sent = self.put_id
+        client, counter, _ = self.put_id
+        first_sent, lifetime = self._first_sent, 0
+        if self._start_within:
+            start_by = self._sent_at + self._start_within + len(value) * START_WITHIN_US_PER_BYTE
+            lifetime = code_at_most(start_by - first_sent)
         return put_frame(
             number,
             flags | REPORT_READ,
@@ -79,13 +140,14 @@ class SentPut:
             content_type,
             client,
             counter,
-            max(first_sent + self._clock_offset, 0),
+            first_sent,
             self.lowest_open,
             options.w,
             options.durability,
             options.sloppy,
-            options.ttl_seconds * 1_000_000,
-            RESENT if self._open is None else 0,
+            options.ttl or (TABLE_TTL_FIRST if flags & TOUCH else 0),
+            RESENT if self._in_doubt else 0,
+            lifetime,
         )
 
     def conclude(self, frame: bytes) -> bytes:
@@ -97,7 +159,7 @@ class SentPut:
         is_unavailable = (
             frame[LENGTH_BYTES] == REFUSED and frame[LENGTH_BYTES + CODE_OFFSET] in UNAVAILABLE
         )
-        if is_unavailable and self._open is None:
+        if self._in_doubt and (is_unavailable or self._open is not None):
             frame = allowing_for_write(frame)
         self.end(frame[LENGTH_BYTES] != UNKNOWN)
         return frame
@@ -118,7 +180,12 @@ class PutIdGenerator:
 
     def __init__(self, entropy: Callable[[int], bytes]) -> None:
         self._entropy = entropy
+        self.usual_us: dict[bytes, int] = {}  # The mean duration of an attempt, by table id.
         self._switch_client_id()
+
+    def note_duration(self, table: bytes, duration_us: int) -> None:
+        usual_us = self.usual_us.get(table, 0)
+        self.usual_us[table] = usual_us + (duration_us - usual_us) // 8
 
     def _switch_client_id(self) -> None:
         """Switch to a new random client id, and restart the counter."""

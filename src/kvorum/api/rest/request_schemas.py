@@ -17,6 +17,7 @@ from kvorum.api.rest.headers import PutId, decode_context, parse_put_id
 from kvorum.api.rest.url_parsing import (
     DELETE_OPTIONS,
     DURABILITIES,
+    FOREVER,
     NUMBERS,
     PUT_OPTIONS,
     READ_OPTIONS,
@@ -28,6 +29,7 @@ from kvorum.model.quorum import DurabilityName
 from kvorum.model.rate_limits import limit_pairs
 from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
 from kvorum.model.table_options import LONGEST_TTL_SECONDS, QUORUM_MAX, checked_options
+from kvorum.wire.client_frames import NO_EXPIRY
 
 BATCH_REQUESTS_MAX: Final = 1000
 KEY_BYTES_MAX: Final = 0xFFFF
@@ -56,8 +58,8 @@ class Operation(msgspec.Struct, forbid_unknown_fields=True):
     w: Quorum | UnsetType = UNSET
     durability: DurabilityName | UnsetType = UNSET
     sloppy: bool | UnsetType = UNSET
-    ttl_seconds: Lifetime | UnsetType = UNSET
-    replace: bool = False
+    ttl_seconds: Lifetime | Literal["forever"] | UnsetType = UNSET
+    replace: bool | UnsetType = UNSET
 
 
 # For each kind of operation, the fields that it does not accept, with their default values.
@@ -148,7 +150,9 @@ def json_key(field_name: str, content: str | Bytes) -> bytes:
 def check_fields(operation: Operation) -> None:
     """Reject an operation that has a field which does not apply to its kind."""
     for name, default in DISALLOWED_FIELDS[operation.op]:
-        if getattr(operation, name) != default:
+        given = getattr(operation, name)
+        # Some clients send ``"replace": false`` with every operation.
+        if given != default and not (name == "replace" and given is False):
             raise HttpProblem(
                 "bad_body", f"the field {name} is not allowed in a {operation.op} operation"
             )
@@ -158,17 +162,23 @@ def operation_options(operation: Operation) -> Options:
     options = Options()
     for name in ("r", "w", "ttl_seconds"):
         number = getattr(operation, name)
-        if number is not UNSET:
+        if number == FOREVER:
+            options.ttl = NO_EXPIRY
+        elif number is not UNSET:
             minimum, maximum = NUMBERS[name]
             if not minimum <= number <= maximum:
                 text = f"{name}={number}: expected an integer from {minimum} to {maximum}"
                 raise HttpProblem("bad_body", text)
-            setattr(options, name, number)
+            if name == "ttl_seconds":
+                options.ttl = number * 1_000_000
+            else:
+                setattr(options, name, number)
     if operation.durability is not UNSET:
         options.durability = DURABILITIES[operation.durability]
     if operation.sloppy is not UNSET:
         options.sloppy = int(operation.sloppy)
-    options.replace = operation.replace
+    if operation.replace is not UNSET:
+        options.replace = int(operation.replace)
     return options
 
 

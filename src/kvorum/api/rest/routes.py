@@ -37,6 +37,7 @@ from kvorum.api.rest.url_parsing import (
     BATCH,
     CHANGES,
     DELETE_OPTIONS,
+    FOREVER,
     INDEX,
     KEY,
     KEYS,
@@ -94,8 +95,9 @@ _OPTION_DESCRIPTIONS: Final = {
         "to the table's setting."
     ),
     "sloppy": (
-        "Whether fallback nodes, which stand in for unreachable replicas, count toward the "
-        "quorum. Defaults to the table's setting."
+        "For a write, whether fallback nodes, which stand in for unreachable owners, count toward "
+        "the quorum. For a read, whether it may return an outdated result instead of failing. "
+        "Defaults to the table's setting sloppy for a write, and sloppy_reads for a get or range."
     ),
     "timeout_ms": (
         "Timeout in milliseconds. The node's own timeout still applies. A write that times "
@@ -106,10 +108,14 @@ _OPTION_DESCRIPTIONS: Final = {
         "If-None-Match. Without that header, wait for the key to have a value."
     ),
     "replace": (
-        "Replace all current values of the key. A write with neither this parameter nor "
-        "X-Kvorum-Context replaces nothing, so values accumulate as siblings."
+        "Whether a write without X-Kvorum-Context replaces all current values of the key, which "
+        "is the default once all nodes are upgraded. With false, the write is blind: it reads "
+        "nothing, so values accumulate as siblings."
     ),
-    "ttl_seconds": "Time to live: the value expires after this many seconds.",
+    "ttl_seconds": (
+        "Time to live: the value expires after this many seconds, or never with `forever`. The "
+        "default is the table's setting. A PATCH is refused if the table has none."
+    ),
 }
 
 
@@ -121,6 +127,8 @@ def _options(*names: str) -> list[Document]:
         if name in NUMBERS:
             minimum, maximum = NUMBERS[name]
             schema = {"type": "integer", "minimum": minimum, "maximum": maximum}
+        if name == "ttl_seconds":
+            schema = {"anyOf": [schema, {"type": "string", "enum": [FOREVER]}]}
         parameters.append(query(name, schema, _OPTION_DESCRIPTIONS[name]))
     return parameters
 
@@ -208,7 +216,8 @@ def _described(
 _READ_HEADERS: Final[Document] = {
     "X-Kvorum-Context": {
         "description": (
-            "Send this context with the next write to replace the values that this read returned."
+            "Send this context with the next write to replace only the values that this read "
+            "returned. A key without a value has a context too."
         ),
         "schema": schema_of(Context),
     },
@@ -226,7 +235,7 @@ _READ_HEADERS: Final[Document] = {
     },
     "X-Kvorum-Fallback-Read": {
         "description": (
-            "Present if a fallback node was read in place of an unreachable replica. The "
+            "Present if a sloppy read has used a fallback node in place of an owner. The "
             "response may lack acknowledged writes."
         ),
         "schema": {"enum": ["true"]},
@@ -234,7 +243,8 @@ _READ_HEADERS: Final[Document] = {
     "X-Kvorum-May-Miss-Acknowledged": {
         "description": (
             "Present if a replica that is still catching up on missing data counted toward the "
-            "read quorum. The response may lack acknowledged writes."
+            "read quorum. The response may lack acknowledged writes. That does not happen with "
+            "the default settings."
         ),
         "schema": {"enum": ["true"]},
     },
@@ -250,7 +260,7 @@ _WRITE_HEADERS: Final[Document] = {
     "ETag": {
         "description": (
             "The ETag that a read shows until the next write, unless the key has siblings. Absent "
-            "after a POST, and after a PATCH in a table that is not atomic."
+            "after a POST or PATCH in a table that is not atomic."
         ),
         "schema": {"type": "string"},
     },
@@ -304,8 +314,8 @@ _FOUND: Final[Document] = {
 }
 _FEED_DESCRIPTION: Final = (
     "A stream of events. The data of each change event is a `Changed` document. An event named "
-    "`anew` means that the feed could not continue at the given id, or that the table was dropped "
-    "and created again. The feed then restarts with the oldest retained change. An event named "
+    "`anew`, which is sent only with `on_gap=anew`, means that the feed could not continue at the "
+    "given id, and restarts with the oldest retained change. An event named "
     "`position` only carries an id. The response stays open if the request has "
     "`Accept: text/event-stream` and `Cache-Control: no-cache`, as that of an EventSource does. "
     "A browser's request without `wait` needs only the first header. "
@@ -315,6 +325,13 @@ _STORED: Final[Document] = {
     "204": {
         "description": "The write was acknowledged by a write quorum.",
         "headers": _WRITE_HEADERS | _TRACE_HEADERS,
+    },
+}
+_SUM: Final[Document] = {
+    "200": {
+        "description": "The number in an atomic table was changed. The body is its new value.",
+        "headers": _WRITE_HEADERS | _TRACE_HEADERS,
+        "content": {"application/json": {"schema": {"type": "number"}}},
     },
 }
 _READ_CODES: Final = (
@@ -385,6 +402,12 @@ _FEED_PARAMETERS: Final = (
         "lastEventId",
         schema_of(str),
         "The name that EventSource polyfills use. It takes precedence over last_event_id.",
+    ),
+    query(
+        "on_gap",
+        {"type": "string", "enum": ["error", "anew"], "default": "error"},
+        "What happens if the feed cannot continue at the given id: the error `changes_lost`, or "
+        "the event `anew`, followed by all retained changes.",
     ),
     _header(
         "Last-Event-ID",
@@ -549,8 +572,8 @@ ROUTES: Final = {
                 KeyChange,
                 _described(
                     "change",
-                    "Update a set, map or counter",
-                    _STORED,
+                    "Update a set, map or counter, or add to a number in an atomic table",
+                    _SUM | _STORED,
                     (*_WRITE_CODES, "bad_body", "unsupported_media_type"),
                     _TOUCHES,
                     body_of(Change),
@@ -560,7 +583,8 @@ ROUTES: Final = {
                 KeyPut,
                 _described(
                     "put",
-                    "Write a value",
+                    "Write a value that replaces the values that an earlier read returned, or all "
+                    "current values if no context is sent",
                     _STORED,
                     (*_WRITE_CODES, "length_required", "unsupported_media_type"),
                     (*_options(*PUT_OPTIONS), *_CONDITIONS),
@@ -629,6 +653,7 @@ ROUTES: Final = {
                         "bad_header",
                         "bad_request",
                         "unknown_table",
+                        "changes_lost",
                         "quorum_not_met",
                         "throttled",
                     ),

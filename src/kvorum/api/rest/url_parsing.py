@@ -11,7 +11,7 @@ from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.query_string import int_parameter, parse_query, percent_decoded, printable_path
 from kvorum.model.quorum import Durability
 from kvorum.model.table_options import LONGEST_TTL_SECONDS, QUORUM_MAX
-from kvorum.wire.client_frames import DEFAULT
+from kvorum.wire.client_frames import DEFAULT, NO_EXPIRY
 
 if TYPE_CHECKING:
     from kvorum.api.http.connection import HttpConnection
@@ -38,6 +38,7 @@ NUMBERS: Final = {
     "r": (1, QUORUM_MAX), "w": (1, QUORUM_MAX), "timeout_ms": (1, 86_400_000),
     "wait": (0, WAIT_SECONDS_MAX), "ttl_seconds": (1, LONGEST_TTL_SECONDS),
 }  # fmt: skip
+FOREVER: Final = "forever"  # The ``ttl_seconds`` of a value that never expires.
 DURABILITIES: Final = {durability.name.lower(): int(durability) for durability in Durability}
 _FLAGS: Final = {"true": 1, "1": 1, "false": 0, "0": 0}
 
@@ -113,17 +114,19 @@ def parse_target(target: bytes) -> RequestHead:
 class Options:
     """The options of a request on a key."""
 
-    __slots__ = ("durability", "r", "replace", "sloppy", "timeout_ms", "ttl_seconds", "w", "wait")
+    __slots__ = ("durability", "r", "replace", "sloppy", "timeout_ms", "ttl", "w", "wait")
 
     def __init__(self) -> None:
         self.r = 0
         self.w = 0
         self.durability = DEFAULT
         self.sloppy = DEFAULT
-        self.ttl_seconds = 0
+        self.ttl = 0  # In the form of the native protocol.
         self.timeout_ms = 0
         self.wait = 0  # How many seconds a get may wait for a change.
-        self.replace = False  # Whether a put replaces all values that the coordinator finds.
+        # Whether a put without a context replaces all values that the coordinator finds: 1, 0, or
+        # ``DEFAULT`` if the request does not say.
+        self.replace = DEFAULT
 
 
 READ_OPTIONS: Final = ("r", "sloppy", "timeout_ms", "wait")
@@ -140,15 +143,23 @@ def parse_options(query: bytes, known: tuple[str, ...]) -> Options:
     parameters = parse_query(query, known)
     options = Options()
     for name in parameters:
-        if name in NUMBERS:
+        if name == "ttl_seconds":
+            options.ttl = _ttl(parameters)
+        elif name in NUMBERS:
             setattr(options, name, int_parameter(name, parameters, *NUMBERS[name], 0))
         elif name == "durability":
             options.durability = _choice(name, parameters, DURABILITIES)
         elif name == "sloppy":
             options.sloppy = flag(name, parameters, DEFAULT)
         else:
-            options.replace = flag(name, parameters, 0) != 0
+            options.replace = flag(name, parameters, DEFAULT)
     return options
+
+
+def _ttl(parameters: dict[str, bytes]) -> int:
+    if parameters["ttl_seconds"] == FOREVER.encode():
+        return NO_EXPIRY
+    return int_parameter("ttl_seconds", parameters, *NUMBERS["ttl_seconds"], 0) * 1_000_000
 
 
 def flag(name: str, parameters: dict[str, bytes], otherwise: int) -> int:

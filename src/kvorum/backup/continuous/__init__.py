@@ -13,6 +13,7 @@ These modules do the work:
 - ``log_builder.py``, ``log_saver.py``: Save a log file every 8 seconds or 1 MiB, and then report
   the latest restorable time.
 - ``log_merger.py``: Merge the small log files of each hour.
+- ``scrubber.py``: Verify the bases in use and their logs, a part each hour.
 - ``timeline.py``: Find the point for a time.
 - ``replay.py``, ``overlay.py``: Merge the log into a temporary SQLite file, and stream the base
   past it.

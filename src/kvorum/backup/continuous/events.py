@@ -19,6 +19,9 @@ class ServiceEvents:
     def on_base(self, path: BackupPath, manifest: Manifest) -> None:
         """A base backup has finished."""
 
+    def on_repair(self, problems: list[str]) -> None:
+        """A base backup copies some leaves again, because the previous backup has them damaged."""
+
     def on_coverage(self, verdict: Verdict) -> None:
         """The newest saved point is the first of a gap, or the first after one."""
 

@@ -18,7 +18,11 @@ from kvorum.backup.continuous.overlay import Overlay, merge_logged
 from kvorum.backup.continuous.periods import microseconds_of, time_of
 from kvorum.backup.continuous.replay import LockedItem, replay
 from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.continuous.transactions import lock_in
+from kvorum.backup.continuous.transactions import (
+    lock_in,
+    only_removes_undo_values,
+    without_undo_values,
+)
 from kvorum.backup.formats.manifest import BackupTable, is_named
 from kvorum.backup.repository import Backup
 from kvorum.backup.stores.location import BackupPath
@@ -27,7 +31,7 @@ from kvorum.model.key_hashing import SORT_KEY_OFFSET, table_id_of
 from kvorum.model.merkle import leaf_of
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import lacks_data
-from kvorum.model.records.record import split_values
+from kvorum.model.records.record import HEAD_BYTES, Value, split_values
 
 # Replicas can log one write in different polls, so this many records are remembered.
 REMEMBERED_RECORDS: Final = 200_000
@@ -136,11 +140,27 @@ class History:
         table = self.tables.get(table_id_of(row[0]))
         return lacks_data(row[2], 0) or bool(table and has_items(table) and lock_in(row[2]))
 
+    def _written_record(self, row: Row, with_undo: dict[bytes, int]) -> bytes | None:
+        """Return a record without its undo values, or None if it only removes such values.
+
+        ``with_undo`` maps the keys of the items that have undo values to digests of their data.
+        """
+        key, _, record = row
+        table = self.tables.get(table_id_of(key))
+        if table is None or not has_items(table):
+            return record
+        written, earlier = without_undo_values(record), with_undo.pop(key, None)
+        digest = xxh3_64_intdigest(Value(written[HEAD_BYTES:]).data)
+        if written != record:
+            with_undo[key] = digest
+        return None if digest == earlier else written
+
     def minutes(self) -> list[Minute]:
         """Count the writes and deletes of each minute that has a restore point."""
         pending: dict[int, Counter[tuple[bytes, bool]]] = {}
         minutes: dict[datetime, Minute] = {}
         recent, older = set[int](), set[int]()
+        with_undo: dict[bytes, int] = {}
         for event in self._events():
             if isinstance(event, Batch):
                 counts = pending.setdefault(event.point, Counter())
@@ -148,7 +168,8 @@ class History:
                     digest = xxh3_64_intdigest(row[0] + row[2])
                     if digest not in recent and digest not in older and not self._is_internal(row):
                         recent.add(digest)
-                        counts[table_id_of(row[0]), is_live(row[2], 0, 0)] += 1
+                        if record := self._written_record(row, with_undo):
+                            counts[table_id_of(row[0]), is_live(record, 0, 0)] += 1
                 if len(recent) > REMEMBERED_RECORDS:
                     recent, older = set(), recent
                 continue
@@ -187,6 +208,8 @@ class History:
                 old = records.get(key)
                 records[key] = merge_logged(old, record) if old else record
                 if records[key] != old and split_values(record):  # A reap note is no write.
+                    if old and has_items(table) and only_removes_undo_values(old, record):
+                        continue
                     if old and key not in shown:
                         yield Version(None, table, sort_key, old)
                     shown.add(key)

@@ -13,6 +13,7 @@ from kvorum.backup.continuous.log_file import BaseId
 from kvorum.backup.continuous.log_merger import merge_log
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.losses import open_losses
+from kvorum.backup.continuous.scrubber import Scrubber
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
 from kvorum.backup.creation.create import NewBackup, copy_cluster, notify_nodes
@@ -98,6 +99,7 @@ class LocationJobs:
                 self._allow_incomplete,
                 on_progress,
                 self._now,
+                self._events.on_repair,
                 first_log_file=first_file,
             )
             self._events.on_base(backup.path, backup.manifest)
@@ -123,6 +125,16 @@ class LocationJobs:
                     outgrown = newest
             listing = Listing(timeline, unusable, outgrown)
         return listing
+
+    def scrub(
+        self, scrubber: Scrubber, bases: list[BaseId], last_file: int
+    ) -> dict[BaseId, BackupDamaged]:
+        """Verify the data that is due, and return the damaged bases."""
+        damaged: dict[BaseId, BackupDamaged] = {}
+        with self._reporting_failure():
+            self.claim.check()
+            damaged = scrubber.run(bases, last_file, self._now())
+        return damaged
 
     def merge(self, first_file: int, last_file: int) -> int:
         """Merge small log files, and return the file at which the next merge should begin."""

@@ -2,8 +2,9 @@
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
+from math import ceil
 from typing import Final
 
 from kvorum.backup.continuous.events import ServiceEvents
@@ -41,6 +42,7 @@ class LogSaver:
         events: ServiceEvents,
         free_space: Callable[[], None],
         use_threads: bool,
+        keep: timedelta | None,
     ) -> None:
         """``free_space`` is called when the disk is full."""
         self._client = client
@@ -49,6 +51,7 @@ class LogSaver:
         self._events = events
         self._free_space = free_space
         self._use_threads = use_threads
+        self._keep_seconds = 0 if keep is None else ceil(keep.total_seconds())
         self._saving: tuple[PackedFile, Future[None]] | None = None
         self._reporting: Future[None] | None = None
         self._spans = list(timeline.spans)  # The spans that are saved and have not been pruned.
@@ -139,7 +142,7 @@ class LogSaver:
             self._reported_spans = spans
             latest = self.reported = latest_second(spans)
             period = None if latest is None else Period(restorable_seconds(spans)[0].start, latest)
-            report = partial(report_restorable, self._client, period)
+            report = partial(report_restorable, self._client, period, self._keep_seconds)
             self._reporting = start_job(report, self._use_threads and not wait)
 
 

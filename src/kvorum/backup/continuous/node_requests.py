@@ -90,8 +90,8 @@ def are_too_many(topology: Topology, missing: Collection[int]) -> bool:
     return False
 
 
-def report_restorable(client: Client, period: Period | None) -> None:
-    """Tell the nodes the first and last restorable seconds.
+def report_restorable(client: Client, period: Period | None, keep_seconds: int) -> None:
+    """Tell the nodes the first and last restorable seconds, and how long data is kept.
 
     A node that misses the report hears it from another node, or receives the next one.
     """
@@ -99,7 +99,10 @@ def report_restorable(client: Client, period: Period | None) -> None:
     report = RestorablePeriod(earliest, latest)
     requests = [
         request_to(
-            member.id, HashesQuery(0, [], restorable=report), HashesAnswer, REPORT_TIMEOUT_US
+            member.id,
+            HashesQuery(0, [], restorable=report, keep_seconds=keep_seconds),
+            HashesAnswer,
+            REPORT_TIMEOUT_US,
         )
         for member in client.topology.members
     ]

@@ -43,7 +43,7 @@ class GapCause(StrEnum):
     NOT_IN_BASE = "base_incomplete"
     UNDRAINED = "raft_unapplied"
 
-    DATA_LOST = "data_lost"  # Stored as ``Verdict.is_data_loss``, which earlier releases ignore.
+    DATA_LOST = "data_lost"  # Stored as ``Verdict.is_data_loss``.
     NO_BASE = "no_base"
     FAILOVER = "failover"
     NOT_POLLED = "not_polled"

@@ -7,7 +7,7 @@ order in which they run. The service passes the data from each of its components
     PointJudge     decides whether a poll is a restore point
     LogBuilder     packs the batches and points into a log file
     LogSaver       writes the file, and reports the restorable times to the cluster
-    LocationJobs   makes base backups, prunes, and merges log files
+    LocationJobs   makes base backups, prunes, merges log files, and verifies saved data
 """
 
 from concurrent.futures import Future
@@ -28,8 +28,9 @@ from kvorum.backup.continuous.log_merger import MERGED_FILES_MIN
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.log_saver import LogSaver
 from kvorum.backup.continuous.node_requests import are_too_many, members_without_log
-from kvorum.backup.continuous.periods import MICROSECOND, GapCause
+from kvorum.backup.continuous.periods import MICROSECOND, GapCause, time_of
 from kvorum.backup.continuous.point_judge import PointJudge
+from kvorum.backup.continuous.scrubber import Scrubber
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
 from kvorum.backup.creation.create import NewBackup
@@ -107,7 +108,7 @@ class ContinuousBackup:
         self._follower.resume(checkpoint, last_catalog)
         self._judge = PointJudge(self._coverage, self._log, checkpoint)
         self._saver = LogSaver(
-            client, timeline, self._jobs.claim, self._events, self._jobs.prune, use_threads
+            client, timeline, self._jobs.claim, self._events, self._jobs.prune, use_threads, keep
         )
         self._schedule = BaseSchedule(self._intervals.base_us, 2 * self._intervals.poll_us, keep)
         self._latest: Poll | None = None
@@ -118,9 +119,13 @@ class ContinuousBackup:
         self._base_job: Future[NewBackup | None] | None = None
         self._upkeep_job: Future[Listing | None] | None = None
         self._merge_job: Future[int] | None = None
+        # The previous service may have stopped before it finished its last verification.
+        stopped_at = time_of(timeline.spans[-1].end_us) if timeline.spans else now()
+        self._scrubber = Scrubber(location, stopped_at - 2 * UPKEEP_INTERVAL)
+        self._scrub_job: Future[dict[BaseId, BackupDamaged]] | None = None
         # The first log file that has not been considered for merging.
         self._unmerged = min((base.first_file for base in bases), default=self._log.number)
-        self._poll_at = self._upkeep_at = client.runtime.now()
+        self._poll_at = self._upkeep_at = self._scrub_at = client.runtime.now()
         self._save_at = self._poll_at + self._intervals.save_us
         self._is_save_requested = False  # Whether an undo waits for the latest poll to be saved.
 
@@ -269,6 +274,20 @@ class ContinuousBackup:
                 self._schedule.outgrown = listing.outgrown
             self._upkeep_job = None
             self._start_merge()
+        self._scrub()
+
+    def _scrub(self) -> None:
+        """Collect the result of a verification, and start the next one if it is due."""
+        bases, now = [base.id for base in self._coverage.bases], self._client.runtime.now()
+        if self._scrub_job is None and now >= self._scrub_at:
+            self._scrub_at = now + UPKEEP_INTERVAL // MICROSECOND
+            scrub = partial(self._jobs.scrub, self._scrubber, bases, self._saver.last_file)
+            self._scrub_job = start_job(scrub, self._use_threads)
+        if self._scrub_job is not None and self._scrub_job.done():
+            # A base that was retired in the meantime may have been pruned, which is no damage.
+            damaged = self._scrub_job.result()
+            self._drop_bases({base: damaged[base] for base in bases if base in damaged})
+            self._scrub_job = None
 
     def _start_merge(self) -> None:
         if self._merge_job is not None:

@@ -19,20 +19,32 @@ that expiry, so a commit record counts only for the locks that precede its expir
 written through the DynamoDB API, which builds the indexes before the table becomes visible.
 """
 
-from collections.abc import Iterable, Set
+from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
+
+import msgspec
 
 from kvorum.backup.continuous.log_file import Row
 from kvorum.backup.continuous.overlay import Overlay
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.formats.manifest import BackupTable
 from kvorum.backup.scratch import Scratch
+from kvorum.model.dynamodb_cuts import (
+    CUT_RECORD_KEY,
+    CutRecord,
+    after_failovers,
+    undo_of,
+    without_undo,
+)
 from kvorum.model.dynamodb_locks import (
     COMMIT_RECORD_PREFIX,
+    LOCK_SEPARATOR,
     TOKEN_LIFETIME_US,
     Lock,
+    commit_record_key,
+    cut_of,
     is_committed,
     lock_of,
     unlocked,
@@ -102,11 +114,41 @@ def _commit_of(lock: Lock, commit_records: Iterable[bytes]) -> bytes | None:
     return commit
 
 
-def without_lock(record: bytes, lock: Lock, commit_records: list[bytes]) -> bytes:
-    """Return a locked item's new value if its transaction has committed, or else its old value."""
-    value, has_committed = _value(record), _commit_of(lock, commit_records) is not None
-    item = unlocked(value.data, has_committed)
-    expiry = lock.new_expiry if has_committed else lock.old_expiry
+def has_transaction_state(record: bytes) -> bool:
+    """Return whether an item has a lock or undo values, which the catalog must resolve."""
+    return LOCK_SEPARATOR in _value(record).data
+
+
+def without_undo_values(record: bytes) -> bytes:
+    """Return the record of an unlocked item as it was written, ignoring any later failover."""
+    return record if undo_of(_value(record).data) is None else resolved_item(record, lambda _: [])
+
+
+def only_removes_undo_values(earlier: bytes, later: bytes) -> bool:
+    """Return whether an item's later record differs from the earlier one only by a cleanup."""
+    old, new = _value(earlier).data, _value(later).data
+    return undo_of(old) is not None and (without_undo(old) or b"") == (without_undo(new) or b"")
+
+
+def resolved_item(record: bytes, in_catalog: Callable[[bytes], list[bytes]]) -> bytes:
+    """Return the record of an item as clients see it, without a lock and without undo values.
+
+    ``in_catalog`` returns the catalog's records with a partition key.
+    """
+    value = _value(record)
+    item: bytes | None = value.data
+    expiry = value.expiry
+    cuts = CutRecord(0, "", 0)
+    for found in in_catalog(CUT_RECORD_KEY[0]):
+        cuts = msgspec.json.decode(_value(found).data, type=CutRecord)
+    if (undo := undo_of(item)) is not None:
+        undo = after_failovers(undo, cuts)
+        item, expiry = undo.current, undo.expiry
+    if item is not None and (lock := lock_of(item)) is not None:
+        commit = _commit_of(lock, in_catalog(commit_record_key(lock.decision)[0]))
+        has_committed = commit is not None and not cuts.is_reverted(cut_of(_value(commit).data))
+        item = unlocked(item, has_committed)
+        expiry = lock.new_expiry if has_committed else lock.old_expiry
     return lww_record(
         pack_value(
             value.dot,

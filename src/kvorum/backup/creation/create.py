@@ -1,6 +1,6 @@
 """Creates a backup of a cluster: first all partitions, then table settings, then the manifest."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime, timedelta
 from itertools import chain
@@ -18,14 +18,14 @@ from kvorum.backup.creation.leaf_aliases import LeafAliases
 from kvorum.backup.creation.partition_copier import PartitionBackup, PartitionCopier, Progress
 from kvorum.backup.creation.snapshot_cut import SnapshotCut
 from kvorum.backup.creation.survey import HASHES_TIMEOUT_US, Surveyor
-from kvorum.backup.damage import REPAIR_REQUEST, intact_snapshots
-from kvorum.backup.formats.data_file import BackupRow, DataFile, LeafSnapshot
+from kvorum.backup.damage import REPAIR_REQUEST, request_repair, verified_snapshots
+from kvorum.backup.formats.data_file import BackupDamaged, BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.formats.index_file import unpack_index
 from kvorum.backup.formats.leaf_index import LeafIndex
 from kvorum.backup.formats.manifest import FORMAT, Manifest, atomic_table_ids
 from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.repository import Backup, BackupRepository, Clock, now_in_utc
-from kvorum.backup.stores.files import is_full
+from kvorum.backup.stores.files import UnlessFull, is_full
 from kvorum.backup.stores.location import BackupPath, delete
 from kvorum.backup.stores.pieces import remove_unused_pieces
 from kvorum.backup.users import read_users
@@ -36,6 +36,9 @@ from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+
+# Called with the problem of each damaged leaf of the previous backup, before they are copied again.
+OnRepair = Callable[[list[str]], None]
 
 
 class NewBackup(NamedTuple):
@@ -55,6 +58,7 @@ def make_backup(
     allow_incomplete: bool = False,
     progress: Progress = lambda percent, records: None,
     now: Clock = now_in_utc,
+    on_repair: OnRepair = lambda problems: None,
 ) -> tuple[BackupPath, Manifest]:
     """Back up the cluster, and return the path of the manifest and the manifest itself.
 
@@ -71,7 +75,9 @@ def make_backup(
             cut.keep_up()
             progress(percent, records)
 
-        backup = copy_cluster(client, folder, software, allow_incomplete, on_progress, now, cut=cut)
+        backup = copy_cluster(
+            client, folder, software, allow_incomplete, on_progress, now, on_repair, cut=cut
+        )
     return backup.path, backup.manifest
 
 
@@ -82,6 +88,7 @@ def copy_cluster(
     allow_incomplete: bool,
     progress: Progress,
     now: Clock,
+    on_repair: OnRepair,
     *,
     cut: SnapshotCut | None = None,
     first_log_file: int = 0,
@@ -95,10 +102,8 @@ def copy_cluster(
     cluster = client.topology.cluster_id.hex()
     with closing(BackupRepository(folder, cluster, now)) as target, _new_data_file(target) as data:
         previous = target.latest_backup()
-        known = previous.reusable_snapshots() if previous is not None else LeafIndex()
         needs_repair = (folder / REPAIR_REQUEST).is_file()
-        if needs_repair and previous is not None:
-            known = intact_snapshots(previous, known)
+        known = _reusable(previous, now(), needs_repair, on_repair)
         names = [*previous.files] if previous is not None else []
         # The interrupted backups whose files could not be continued are reused like finished ones.
         interrupted = dict(
@@ -179,6 +184,22 @@ def copy_cluster(
         if needs_repair:
             target.store.delete(REPAIR_REQUEST)
         return NewBackup(path, manifest, unread, restarted)
+
+
+def _reusable(
+    previous: Backup | None, now: datetime, needs_repair: bool, on_repair: OnRepair
+) -> LeafIndex:
+    """Return the leaves of the previous backup that may be reused. An error closes that backup."""
+    if previous is None:
+        return LeafIndex()
+    try:
+        snapshots, problems = verified_snapshots(previous, now, needs_repair)
+        if problems:
+            on_repair(problems)
+    except BaseException:
+        previous.close()
+        raise
+    return snapshots
 
 
 def _by_member(members_of_partitions: Iterable[set[int]]) -> dict[int, list[int]]:
@@ -291,6 +312,11 @@ def _reading(
         for number, path in interrupted.items():
             files[number] = DataFile(path, number)
         yield [snapshot for each in files.values() for snapshot in each.recover()], read
+    except BackupDamaged as error:
+        # A leaf that has to be merged was damaged before its turn for verification.
+        with UnlessFull():
+            request_repair(file.path.parent)
+        raise BackupDamaged(f"{error}. The next backup copies the damaged parts again") from None
     finally:
         for each in files.values():
             each.close()

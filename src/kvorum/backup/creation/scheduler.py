@@ -10,13 +10,17 @@ from kvorum.backup.repository import Clock, backups_in
 from kvorum.backup.service_claim import RestartRequired, ServiceClaim
 from kvorum.backup.stores.location import BackupPath
 from kvorum.base.backoff import Backoff
-from kvorum.errors import BadRequest, InUse, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
 
 # How often to check the clock while waiting, because it may jump or the machine may be suspended.
 CLOCK_CHECK_INTERVAL: Final = timedelta(seconds=30)
 # Delay before the first retry. It doubles after each further failure.
 FAILED_BACKUP_PAUSE_US: Final = 10_000_000
 FAILED_BACKUP_PAUSE_MAX_US: Final = 600_000_000
+
+
+class BackupIncomplete(CommandFailed):
+    """A backup was saved, but may lack acknowledged writes or is not a snapshot."""
 
 
 class BackupScheduler:
@@ -54,6 +58,9 @@ class BackupScheduler:
         """
         due = self._first_due()
         backoff = Backoff(FAILED_BACKUP_PAUSE_US, FAILED_BACKUP_PAUSE_MAX_US)
+        # Each incomplete backup takes space that --keep does not free during the outage, so these
+        # pauses grow up to the whole interval.
+        after_incomplete = Backoff(FAILED_BACKUP_PAUSE_US, self._every // timedelta(microseconds=1))
         while True:
             self._wait_until(due)
             began = self._now()
@@ -66,12 +73,14 @@ class BackupScheduler:
                 )
                 if is_permanent and not isinstance(error, InUse):
                     raise
-                wait = timedelta(microseconds=backoff.next_pause_us(error))
+                pauses = after_incomplete if isinstance(error, BackupIncomplete) else backoff
+                wait = timedelta(microseconds=pauses.next_pause_us(error))
                 due = self._now() + min(wait, self._every)
                 on_failure(error, due)
             else:
                 due = began + self._every
                 backoff.reset()
+                after_incomplete.reset()
 
     def _first_due(self) -> datetime:
         """Return when the first backup is due. A backup dated in the future does not delay it."""

@@ -1,7 +1,7 @@
 """Makes a one-time backup a snapshot, by merging the nodes' logs into the records it has copied.
 
 The backup is the base of a single restore point (``continuous/``). The result is stored as an
-ordinary backup, so it needs no log files, and earlier releases can restore it.
+ordinary backup, so it needs no log files.
 
 The logs are followed while the records are copied. The Merkle tree leaves that they have changed
 are then rewritten.
@@ -9,7 +9,7 @@ are then rewritten.
 
 from collections.abc import Iterator
 from contextlib import closing
-from itertools import chain, zip_longest
+from itertools import chain, count, zip_longest
 from typing import Final
 
 import msgspec
@@ -33,7 +33,10 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 
 LEASE_SECONDS: Final = 300
 POLL_PAUSE_US: Final = 10_000_000
-ATTEMPTS: Final = 3  # The number of restore points that are tried.
+ATTEMPTS: Final = 3  # At least this many restore points are tried.
+# If the backup is complete, further points are tried for this long, to outlast a leader election.
+POINT_TIMEOUT_US: Final = 10_000_000
+POINT_PAUSE_US: Final = 500_000
 
 
 class SnapshotCut:
@@ -130,7 +133,9 @@ class SnapshotCut:
         self._base.first_point = self._follower.next_number
         coverage = Coverage([self._base])
         point = self._poll()
-        for _ in range(ATTEMPTS):
+        runtime = self._client.runtime
+        deadline = runtime.now() + POINT_TIMEOUT_US
+        for attempt in count(1):
             following = self._poll()
             verdict = coverage.judge(point, following)
             if verdict.cause is None:
@@ -139,6 +144,10 @@ class SnapshotCut:
             atomic = {*map(bytes.fromhex, atomic_table_ids(point.catalog.tables))}
             if is_incomplete and restarted and atomic and atomic.issubset(verdict.complete_tables):
                 return point
+            if attempt >= ATTEMPTS:
+                if is_incomplete or runtime.now() >= deadline:
+                    break
+                runtime.sleep(POINT_PAUSE_US)
             point = following
         self.failure = verdict.cause
         return None

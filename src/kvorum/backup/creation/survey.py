@@ -26,7 +26,7 @@ from kvorum.model.cluster.regions import entries_of, holders, primary_region_of
 from kvorum.model.cluster.topology import FOUNDING_FORMAT, PartitionEntry, Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 # Timeout for a hash request, which a node can serve without reading records.

@@ -86,8 +86,8 @@ class Manifest(msgspec.Struct):
     # Names of the data files, indexed by the file numbers in the index. Optional in format 2.
     files: list[str]
     index: str  # Checksum of the index file. Optional in format 2.
-    # A checksum that covers the fields above and no others. Earlier releases know only those
-    # fields, so they can still verify it.
+    # A checksum that covers the fields above and no others, because the first stored manifests
+    # have only those.
     checksum: str = ""
     # The regions that could not be read. Their partitions also count in ``partitions_short``.
     missing_regions: list[str] = []

@@ -1,8 +1,7 @@
 """The files that say which cluster and which key a backup location belongs to.
 
 ``kvorum-backup.json`` names the cluster. In an encrypted location, it has the word ``encrypted``
-instead, so that releases without encryption refuse to write there. The real marker is then in
-``kvorum-backup.encrypted``, whose header identifies the key.
+instead. The real marker is then in ``kvorum-backup.encrypted``, whose header identifies the key.
 """
 
 from contextlib import suppress

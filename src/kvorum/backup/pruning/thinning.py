@@ -25,8 +25,7 @@ from kvorum.backup.repository import BackupRepository
 from kvorum.backup.stores.location import BackupPath, delete, own_files, size_of
 
 # A base is named after the first backup that uses it, with this as the first digit of the year.
-# After a rollback, an earlier release then takes the base for the index of a backup that has not
-# expired, and keeps both the base and its data.
+# Its name therefore differs from that of every backup.
 BASE_PREFIX: Final = "9"
 
 
@@ -40,7 +39,7 @@ def thin(
     if _read_intact(delta) is None:
         _write_delta(repository, delta, read_locations(path, manifest))
     if not is_newest:
-        # The new format number tells earlier releases to read the delta.
+        # The new format number records that the backup has only a delta.
         repository.write(
             path, pack_manifest(replace(manifest, format=AFTER_THINNING[manifest.format]))
         )

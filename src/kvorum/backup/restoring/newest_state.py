@@ -1,9 +1,11 @@
 """Chooses what a restore without ``--at`` restores, unless only the operator can choose.
 
 The newest complete state of the requested tables is the wrong one if the cluster has lost data
-before it, and may be the wrong one if the log has later writes.
+before it, and may be the wrong one if the log has later writes. The operator is not asked if
+the choices have the same contents.
 """
 
+from contextlib import closing
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -14,8 +16,15 @@ from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.creation.disk_history import open_backup_losses
 from kvorum.backup.formats.data_file import BackupDamaged
-from kvorum.backup.formats.manifest import BackupTable, is_named, read_manifest, readable_manifests
-from kvorum.backup.repository import backups_in, find_backup
+from kvorum.backup.formats.manifest import (
+    BackupTable,
+    Manifest,
+    is_named,
+    read_manifest,
+    readable_manifests,
+)
+from kvorum.backup.repository import Backup, backups_in, find_backup
+from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import SettingsInvalid
 from kvorum.model.key_hashing import table_id_of
@@ -62,7 +71,7 @@ def newest_state(source: BackupPath, tables: list[str], allow_incomplete: bool) 
     chosen = backup if point is None or _supersedes(backup, point) else point
     check_losses(timeline, chosen, tables)
     if not isinstance(chosen, RestorePoint):
-        _check_not_emptied(source, backup, point)
+        _check_not_emptied(source, backup, point, tables)
         _check_backup_losses(source, backup, tables)
     return Newest(chosen, check_final_gap(timeline, chosen, tables))
 
@@ -100,7 +109,8 @@ def check_losses(timeline: Timeline, chosen: State, tables: list[str]) -> None:
         if not latest.manifest.is_complete:
             choices.append(Choice("Everything saved before the loss, which may be partial", latest))
         choices.append(Choice("The newest state, without the lost data", chosen))
-        raise ChoiceRequired(loss.description, choices)
+        if _differ(timeline.location, choices, tables):
+            raise ChoiceRequired(loss.description, choices)
 
 
 def _check_backup_losses(source: BackupPath, backup: BackupPath, tables: list[str]) -> None:
@@ -108,21 +118,26 @@ def _check_backup_losses(source: BackupPath, backup: BackupPath, tables: list[st
         last = loss.last_backup_before(source)
         if last and last != backup and _selected(read_manifest(last).tables, tables):
             before = Choice("The last backup before the loss", last)
-            raise ChoiceRequired(loss.description, [before, Choice("The newest backup", backup)])
+            if _differ(source, choices := [before, Choice("The newest backup", backup)], tables):
+                raise ChoiceRequired(loss.description, choices)
 
 
-def _check_not_emptied(source: BackupPath, backup: BackupPath, point: RestorePoint | None) -> None:
+def _check_not_emptied(
+    source: BackupPath, backup: BackupPath, point: RestorePoint | None, tables: list[str]
+) -> None:
     """A total loss shows even if the disks were not watched, as with the memory engine."""
     if read_manifest(backup).records:
         return
     earlier = readable_manifests(reversed(backups_in(source)))
     if last := next((path for path, manifest in earlier if manifest.records), None):
         state = point if point and point.ended > _time_of(last) else last
-        raise ChoiceRequired(
-            "the newest backup is empty, but earlier ones are not, so the cluster may have lost "
-            "its data",
-            [Choice("The state before that", state), Choice("The empty backup", backup)],
-        )
+        choices = [Choice("The state before that", state), Choice("The empty backup", backup)]
+        if _differ(source, choices, tables):
+            raise ChoiceRequired(
+                "the newest backup is empty, but earlier ones are not, so the cluster may have "
+                "lost its data",
+                choices,
+            )
 
 
 def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str:
@@ -152,8 +167,9 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
         later_bases.discard(chosen.base.name)
     is_saved = bool(later_bases) if is_brief else _has_unlogged_writes(timeline, later_bases)
     is_logged = bool(heard) and _has_changes(timeline, chosen, heard, tables)
+    unchanged = f"{gap}. No write to the restored tables was saved in that time"
     if not (is_saved or is_logged):
-        return f"{gap}. No write to the restored tables was saved in that time"
+        return unchanged
     if is_brief:
         return f"{gap}. The writes of its first seconds are left out; --incomplete includes them"
     choices = [Choice("Without these writes", chosen)]
@@ -161,13 +177,14 @@ def check_final_gap(timeline: Timeline, chosen: State, tables: list[str]) -> str
     if latest is not None and latest != chosen:
         description = "With these writes; others may be missing, and transactions may be split"
         choices.append(Choice(description, latest))
-    # A base also copies the writes from before the gap, and those to other tables.
+        if not _differ(timeline.location, choices, tables):
+            return unchanged
     saved = "were saved" if is_logged else "may be in a base backup that was made during the gap"
     raise ChoiceRequired(f"{gap}. Some writes from that time {saved}", choices)
 
 
 def _has_unlogged_writes(timeline: Timeline, bases: set[str]) -> bool:
-    """Return whether a base has copied new records after a crash, which has broken the logs."""
+    """Return whether an incomplete base has new records, which a crash may keep from the log."""
     manifests = readable_manifests(timeline.location / name for name in sorted(bases))
     return any(
         manifest.copied_bytes and not (manifest.is_complete or manifest.missing_regions)
@@ -177,7 +194,7 @@ def _has_unlogged_writes(timeline: Timeline, bases: set[str]) -> bool:
 
 def _has_changes(timeline: Timeline, state: State, later: list[Span], tables: list[str]) -> bool:
     """Return whether the spans after a state change the tables. A damaged log may do so."""
-    manifest = state.manifest if isinstance(state, RestorePoint) else read_manifest(state)
+    manifest = _manifest_of(state)
     selected = _selected(manifest.tables, tables)
     # The DynamoDB catalog has descriptions, but also leases that change all the time.
     ids = selected.keys() - TransactionTables.among(manifest.tables).catalogs
@@ -202,6 +219,38 @@ def _has_changes(timeline: Timeline, state: State, later: list[Span], tables: li
     except BackupDamaged:
         return True
     return False
+
+
+def _differ(location: BackupPath, choices: list[Choice], tables: list[str]) -> bool:
+    """Return whether the choices restore different contents. Damaged states may do so."""
+    first, *others = (choice.state for choice in choices)
+    try:
+        return not all(_are_equal(location, first, other, tables) for other in others)
+    except BackupDamaged:
+        return True
+
+
+def _are_equal(location: BackupPath, one: State, other: State, tables: list[str]) -> bool:
+    mine, theirs = _manifest_of(one), _manifest_of(other)
+    selected = _selected(mine.tables, tables)
+    if selected != _selected(theirs.tables, tables) or (not tables and mine.users != theirs.users):
+        return False
+    ids = selected.keys() - TransactionTables.among(mine.tables).catalogs
+    with (
+        closing(_open(location, one, ids)) as first,
+        closing(_open(location, other, ids)) as second,
+    ):
+        return first.has_same_records(second, ids)
+
+
+def _open(location: BackupPath, state: State, table_ids: set[bytes]) -> BackupState:
+    if isinstance(state, RestorePoint):
+        return BackupState.at_point(location, state, table_ids)
+    return BackupState(Backup(state))
+
+
+def _manifest_of(state: State) -> Manifest:
+    return state.manifest if isinstance(state, RestorePoint) else read_manifest(state)
 
 
 def _selected(saved: list[BackupTable], names: list[str]) -> dict[bytes, BackupTable]:

@@ -25,7 +25,7 @@ from kvorum.backup.restoring.quorums import Quorums
 from kvorum.backup.restoring.record_writer import RecordWriter
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.restoring.trigger_state import with_new_table_ids
-from kvorum.backup.users import RestoredUsers, restore_users
+from kvorum.backup.users import Keys, RestoredUsers, restore_users
 from kvorum.base.retry import Retry
 from kvorum.client.inspection_results import TableDescription, answers_in, describe_tables
 from kvorum.client.ops.control_requests import ControlRequest, make_create_table, make_list_tables
@@ -44,6 +44,8 @@ from kvorum.wire.messages import OptionsRestore, TableAnswer, TableSet
 from kvorum.wire.messages.backup import RESTORE, HashesAnswer, HashesQuery
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
+# The releases whose default durability was ``one``, as prefixes of a manifest's ``software``.
+RELEASES_WITH_DURABILITY_ONE: Final = tuple(f"kvorum 0.{minor}." for minor in range(9))
 TABLES_SHOWN: Final = 10  # An error message names at most this many tables.
 
 
@@ -81,8 +83,14 @@ class Restore:
         # would reject every write.
         statuses = answers_in(client.statuses()).values()
         self._is_volatile = bool(statuses) and all(status.volatile for status in statuses)
+        # An upgrade raises the durability ``one`` of earlier releases, and a restore does the same.
+        has_disks = not any(status.volatile for status in statuses)
+        is_earlier = self._backup.manifest.software.startswith(RELEASES_WITH_DURABILITY_ONE)
+        self._raises_durability = has_disks and is_earlier
 
-    def run(self, restore_dynamodb: Callable[[], dict[str, int]] | None = None) -> Restored:
+    def run(
+        self, restore_dynamodb: Callable[[], dict[str, int]] | None = None, keys: Keys = Keys.NEW
+    ) -> Restored:
         """Restore every table into an empty cluster.
 
         ``restore_dynamodb`` restores all DynamoDB tables, and returns the numbers of their items by
@@ -143,7 +151,7 @@ class Restore:
         try:
             # Restore the users last, so that no application can log in before its data has been
             # restored.
-            self.users = restore_users(client, self._backup)
+            self.users = restore_users(client, self._backup, keys)
             client.drop_table(marker)
         except NotAllowed as error:
             raise CommandFailed(
@@ -277,6 +285,8 @@ class Restore:
         options |= {"r": new.r, "w": new.w}
         if self._is_volatile:
             options["durability"] = "none"
+        elif self._raises_durability and options["durability"] == "one":
+            options["durability"] = "quorum"
         if options["resolution"] == "atomic":
             options = {
                 name: option for name, option in options.items() if name not in FIXED_FOR_ATOMIC

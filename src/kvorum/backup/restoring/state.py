@@ -1,6 +1,7 @@
 """The tables and records that a restore writes: a backup, with or without a log on top of it."""
 
 from collections.abc import Iterator, Set
+from itertools import zip_longest
 from typing import Final, Self
 
 from msgspec.structs import replace
@@ -9,14 +10,18 @@ from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.overlay import Overlay
 from kvorum.backup.continuous.replay import replay
 from kvorum.backup.continuous.timeline import RestorePoint
-from kvorum.backup.continuous.transactions import TransactionTables, lock_in, without_lock
+from kvorum.backup.continuous.transactions import (
+    TransactionTables,
+    has_transaction_state,
+    resolved_item,
+)
 from kvorum.backup.formats.data_file import BackupDamaged, BackupRow
 from kvorum.backup.repository import Backup
 from kvorum.backup.restoring.expired_values import merge_keeping_expired, without_expiry
 from kvorum.backup.scratch import Scratch
 from kvorum.backup.stores.location import BackupPath
-from kvorum.model.dynamodb_locks import commit_record_key
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET, table_id_of
+from kvorum.model.records.liveness import is_live
 
 SCHEMA: Final = """
     CREATE TABLE cached (table_id, key, partition_key, record);
@@ -88,6 +93,21 @@ class BackupState:
             return (row._replace(record=without_expiry(row.record)) for row in rows)
         return rows
 
+    def has_same_records(self, other: Self, table_ids: Set[bytes]) -> bool:
+        """Return whether two states differ at most in tombstones. Raises ``BackupDamaged``."""
+        has_items = self._load_commit_records(table_ids) | other._load_commit_records(table_ids)
+        for leaf in self._overlay.leaves_with(other._overlay):
+            # The value of a locked item depends on its commit record, which is in another leaf.
+            if has_items or not self._overlay.shares_leaf(other._overlay, leaf):
+                rows = self._live_rows(leaf, table_ids), other._live_rows(leaf, table_ids)
+                if any(mine != theirs for mine, theirs in zip_longest(*rows)):
+                    return False
+        return not (self._damaged or other._damaged)
+
+    def _live_rows(self, leaf: int, table_ids: Set[bytes]) -> Iterator[BackupRow]:
+        rows = map(self._unlocked, self._leaf_rows(leaf, table_ids))
+        return (row for row in rows if is_live(row.record, 0, 0))
+
     def cache(self, table_ids: Set[bytes]) -> None:
         """Copy tables to a temporary file, so that reading each needs no pass over the backup."""
         if new := table_ids - self._cached:
@@ -129,15 +149,16 @@ class BackupState:
 
     def _unlocked(self, row: BackupRow) -> BackupRow:
         is_item = table_id_of(row.engine_key) in self._dynamodb.items
-        if not is_item or (lock := lock_in(row.record)) is None:
+        if not is_item or not has_transaction_state(row.record):
             return row
-        key, _ = commit_record_key(lock.decision)
-        commit_records = [
+        return row._replace(record=resolved_item(row.record, self._catalog_records))
+
+    def _catalog_records(self, key: bytes) -> list[bytes]:
+        return [
             found.record
             for table_id in self._dynamodb.catalogs
             for found in self._cached_rows("table_id = ? AND partition_key = ?", table_id, key)
         ]
-        return row._replace(record=without_lock(row.record, lock, commit_records))
 
     def close(self) -> None:
         self._overlay.close()

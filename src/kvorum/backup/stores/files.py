@@ -16,6 +16,7 @@ from kvorum.base.operating_system import (
     O_DIRECTORY,
     O_NOFOLLOW,
     change_owner,
+    create_private,
     sync_directory,
     user_id,
     user_name,
@@ -62,7 +63,7 @@ def open_private(path: Path, mode: str) -> BinaryIO:
         if not flags & os.O_CREAT:
             return os.open(name, flags)
         try:
-            descriptor = os.open(name, flags | os.O_EXCL, 0o600)
+            descriptor = create_private(name, flags)
         except FileExistsError:
             return os.open(name, flags | O_NOFOLLOW, 0o600)
         _give_to_folder_owner(descriptor, path.parent)

@@ -10,12 +10,15 @@ from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.overlay import Overlay
 from kvorum.backup.continuous.replay import LockedItem, Replay, replay, replay_both
 from kvorum.backup.continuous.timeline import RestorePoint
-from kvorum.backup.continuous.transactions import TransactionTables, lock_in, without_lock
+from kvorum.backup.continuous.transactions import (
+    TransactionTables,
+    has_transaction_state,
+    resolved_item,
+)
 from kvorum.backup.formats.data_file import BackupRow
 from kvorum.backup.repository import Backup
 from kvorum.backup.restoring.expired_values import expires, merge_keeping_expired
 from kvorum.backup.stores.location import BackupPath
-from kvorum.model.dynamodb_locks import commit_record_key
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.model.merkle import leaf_of
 
@@ -60,7 +63,7 @@ class _Records:
 
     def has_locks(self, leaf: int) -> bool:
         return bool(self._items) and any(
-            table_id_of(row.engine_key) in self._items and lock_in(row.record)
+            table_id_of(row.engine_key) in self._items and has_transaction_state(row.record)
             for row in self.overlay.rows(leaf)
         )
 
@@ -69,17 +72,18 @@ class _Records:
         for row in self.overlay.rows(leaf):
             if not self._scope.includes(row.engine_key):
                 continue
-            if table_id_of(row.engine_key) in self._items and (lock := lock_in(row.record)):
-                commits = list(self._commit_records(lock.decision))
-                yield row._replace(record=without_lock(row.record, lock, commits))
+            if table_id_of(row.engine_key) in self._items and has_transaction_state(row.record):
+                yield row._replace(record=resolved_item(row.record, self._catalog_records))
             else:
                 yield row
 
-    def _commit_records(self, decision: bytes) -> Iterator[bytes]:
+    def _catalog_records(self, partition_key: bytes) -> list[bytes]:
+        records: list[bytes] = []
         for catalog in self._dynamodb.catalogs:
-            key = engine_key(self._scope.hash_key, catalog, *commit_record_key(decision))
+            key = engine_key(self._scope.hash_key, catalog, partition_key, b"")
             rows = self.overlay.rows(leaf_of(key))
-            yield from (row.record for row in rows if row.engine_key == key)
+            records += [row.record for row in rows if row.engine_key == key]
+        return records
 
     def close(self) -> None:
         self.overlay.close()

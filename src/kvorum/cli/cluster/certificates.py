@@ -10,12 +10,11 @@ from kvorum.cli.framework.common_options import utf8
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_new
 from kvorum.client.net.addresses import parse_address, parse_addresses
-from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
+from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
 from kvorum.client.runtime.variables import secure_file
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.host_checks import advertised_host_error, is_wildcard
 from kvorum.model.cluster.topology import MEMBER_NAME
-from kvorum.model.users import AclRegister, key_of, register_error
 from kvorum.server.disk.atomic_write import write_atomically
 
 CLUSTER_FILE: Final = "cluster.pem"
@@ -183,7 +182,7 @@ def make_file(file: str, ca: str | None = None) -> None:
         f"{file} already exists, and a running cluster may be using it. Choose another name, "
         "or move the file away"
     )
-    write_new(file, encoded, exists, 0o600)
+    write_new(file, encoded, exists)
 
 
 def rotate(
@@ -247,7 +246,7 @@ def rotate(
     if finish and foreign is not None:
         text = (
             "removed the old secret. Copy this file to all nodes now. They then refuse old access "
-            "keys, nodes with the old file, and nodes of kvorum 0.2.0 or earlier"
+            "keys, and nodes with the old file"
         )
     elif finish:
         text = (
@@ -344,35 +343,6 @@ def ca(
         text = format_connection_url(_checked_addresses(address), b"".join(certificates))
     out.json({"ca": text})
     out.line(text.rstrip())
-
-
-def key(
-    name: Annotated[str, "NAME", "The name of the user."],
-    file: ClusterFile = CLUSTER_FILE,
-    address: Annotated[
-        str | None,
-        "--address HOST:PORT,...",
-        "Print a complete connection URL with these addresses. Clients can use the URL as the "
-        "value of KVORUM_NODES.",
-        {"check": utf8},
-    ] = None,
-) -> None:
-    """Print the first key of a user who has not been added yet.
-
-    Use this to configure applications before the cluster runs. The key becomes valid when 'kvorum
-    user add' creates the user.
-    """
-    if problem := register_error(AclRegister(name)):
-        raise SettingsInvalid(str(problem))
-    user = f"{name}.1"
-    secret = key_of(read_users_key(file), name, 1)
-    login = f"{user}:{secret}"
-    if address is not None:
-        login = format_connection_url(
-            _checked_addresses(address), b"".join(read_ca(file)), user, secret
-        )
-    out.json({"user": name, "login": login})
-    out.line(login)
 
 
 def _checked_addresses(address: str) -> str:

@@ -24,7 +24,7 @@ def show_disk_space(statuses: Statuses) -> None:
     if outgrown:
         text = (
             f"large for LMDB: {', '.join(outgrown)}. With {LMDB_RECORDS_MAX:,} records or more, "
-            "RocksDB writes less and needs less space, but its reads are slower; see "
+            "RocksDB writes less, needs less space and detects more disk faults; see "
             "`kvorum migrate-engine --help`"
         )
         out.note(Styled(text, YELLOW))

@@ -73,7 +73,7 @@ def init(
             "How many replicas must sync a write to disk before the write is acknowledged. "
             "Applies to the default table."
         ),
-    ] = "one",
+    ] = "quorum",
     force: Annotated[bool, "--force", "Overwrite FILE if it exists."] = False,
 ) -> None:
     """Write the topology file for a new cluster.

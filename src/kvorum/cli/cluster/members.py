@@ -23,7 +23,6 @@ from kvorum.api.admin.status.rebalance_progress import (
     seconds_to_move,
     transfers_by_member,
 )
-from kvorum.base.file_errors import using
 from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import (
     kind_of,
@@ -49,6 +48,7 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.member_argument import members_from_texts
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent, size_text
+from kvorum.cli.node.settings import write_new
 from kvorum.client.arguments import MemberAction
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.client.sync_client import Client
@@ -518,8 +518,7 @@ def topology(
             return
         document = client.learn_topology()
     if file is not None:
-        with using(file):
-            file.write_bytes(encode_topology(document))
+        write_new(file, encode_topology(document), force=True)
     if history:
         _show_history(document)
     else:

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from kvorum.api.admin.status.region_status import Region, regions_of
 from kvorum.cli.cluster.members import move_primary_region, refuse_region_leave, watch_leave
-from kvorum.cli.cluster.remove_region import Incomplete, declare_lost, lag_text
+from kvorum.cli.cluster.remove_region import Incomplete, atomic_lag_note, declare_lost, lag_text
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,
@@ -86,7 +86,8 @@ def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
 
     If a region's lag is 5 s, it has received every write that other regions acknowledged more than
     5 s ago. The lag keeps growing while another region is unreachable. The last known lag is the
-    lag at the time of the last contact.
+    lag at the time of the last contact. While a node of the primary region is down, a further line
+    shows the lower lag of atomic and DynamoDB tables.
     """
     with connect_to(nodes) as client:
         survey = RegionSurvey(client)
@@ -111,6 +112,8 @@ def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
                 "replicated_partitions": replicated,
                 "behind_us": report.behind_us if report else None,
                 "last_lag_us": report.last_lag_us if report else None,
+                "atomic_lag_us": report.atomic_lag_us if report else None,
+                "last_atomic_lag_us": report.last_atomic_lag_us if report else None,
             }
         )
         rows.append(
@@ -128,6 +131,8 @@ def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
     out.table(
         ["region", "role", "nodes up", "state", "partitions", ">lag", ">last known lag"], rows
     )
+    for note in filter(None, map(atomic_lag_note, reports.values())):
+        out.line(note)
 
 
 def _role(survey: RegionSurvey, name: str) -> str:

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from kvorum.api.admin.json_views import duration_text
 from kvorum.api.admin.status.region_status import Region, regions_of
+from kvorum.base.durations import CURRENT_LAG
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses
@@ -80,6 +81,17 @@ def lag_text(lag_us: int) -> str:
     return f"{-(-lag_us // 100_000) / 10:.1f} s"  # Rounded up, because the lag is an upper bound.
 
 
+def atomic_lag_note(region: Region) -> str:
+    """Describe the lag of atomic tables if it is clearly lower than that of the other tables."""
+    lag_us, last_us = region.atomic_lag_us, region.last_atomic_lag_us
+    if lag_us < 0 or 0 <= region.behind_us <= lag_us + CURRENT_LAG.us:
+        return ""
+    return (
+        f"For atomic and DynamoDB tables, the lag of {region.name} is only {lag_text(lag_us)}, and "
+        f"the last known lag is {lag_text(last_us)}."
+    )
+
+
 def _surviving(topology: Topology, lost_names: list[str]) -> list[str]:
     return [region for region in topology.regions if region_name(region) not in lost_names]
 
@@ -99,6 +111,8 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
         )
     for region in survivors:
         lines.append(_lag_warning(names, region))
+        if note := atomic_lag_note(region):
+            lines.append(note)
         if missing := topology.ring_size - region.partitions_whole:
             lines.append(
                 f"{missing:,} of {topology.ring_size:,} partitions are not fully replicated in "

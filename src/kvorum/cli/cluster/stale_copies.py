@@ -33,12 +33,13 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.error_handling import NotFound
 from kvorum.cli.framework.output import json_line, out, quoted, require_consent, shown
 from kvorum.client.inspection_results import AsideCopy, TableDescription
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.results import Sibling
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
+from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX, AsideDiscard, AsideDiscarded
 
 DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer listing is not useful on a terminal.
 
@@ -99,7 +100,10 @@ def export(
     node: Node = "",
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Write all stale copies to a file, with one JSON document per line."""
+    """Write all stale copies to a file, with one JSON document per line.
+
+    The exit code is 1 if a node could not be asked. To leave it out, use --node for the others.
+    """
     if file.exists():
         raise SettingsInvalid(f"{file} already exists; choose another file name")
     count = 0
@@ -110,6 +114,7 @@ def export(
             count += 1
     out.json({"file": text_document(str(file)), "copies": count, "unanswered": scan.unanswered})
     out.line(f"{count} copies written to {file}; they remain set aside on the nodes")
+    scan.require_all_nodes(f"{file} was written")
 
 
 def restore(
@@ -129,14 +134,17 @@ def restore(
 
     Only values that the key does not have are written, and the stale copies are then discarded. In
     a last-write-wins table, the command refuses if the key has a value, because that value would be
-    overwritten. The exit code is 3 if the key has no stale copies.
+    overwritten. The exit code is 3 if the key has no stale copies, and 1 if a node could not be
+    asked.
     """
     keys = record.keys
     with connect_to(nodes) as client:
         description = table_named(client, record.table)
-        copies = _copies_of(_StaleCopyScan(client, node), description, *keys)
+        scan = _StaleCopyScan(client, node)
+        copies = _copies_of(scan, description, *keys)
         restored = _restore_values(client, description, copies)
         discarded = 0 if keep else _discard(client, copies)
+    scan.require_all_nodes(f"{restored} values were restored")
     out.json(
         {"outcome": "ok", "key": text_document(record.key), "put": restored, "discarded": discarded}
     )
@@ -157,7 +165,8 @@ def discard(
 ) -> None:
     """Permanently delete the stale copies of one key or, with --all, of all keys.
 
-    Values that exist only in these copies are lost. The command asks for confirmation; without a
+    Values that exist only in these copies are lost. After --all, a partition's only owner reports
+    the keys that it has lost to damage as missing. The command asks for confirmation; without a
     terminal, it needs --yes. The exit code is 1 if a node could not be asked.
     """
     if bool(key) == everything:
@@ -170,6 +179,9 @@ def discard(
         scan = _StaleCopyScan(client, node)
         if everything:
             discarded = _discard(client, scan)
+            for name in scan.names:
+                if name not in scan.unanswered:
+                    _accept_loss(client, name)
         else:
             keys = RecordName(key, table, sort_key, hex_key).keys
             discarded = _discard(client, _copies_of(scan, table_named(client, table), *keys))
@@ -251,7 +263,8 @@ class _StaleCopyScan:
         if self.unanswered:
             raise CommandFailed(
                 f"{result}, but there may be stale copies on {', '.join(self.unanswered)}, which "
-                "could not be asked. Run the command again when all nodes are available"
+                "could not be asked. Run the command again when all nodes are available, or limit "
+                "it to one node with --node"
             )
 
     def describe(self, name: str, copy: AsideCopy) -> StaleCopyOnNode:
@@ -284,7 +297,7 @@ def _restore_values(client: Client, table: TableDescription, copies: list[StaleC
     """Write the stale values that the key lacks, and return how many were written."""
     handle = client.table(table.name)
     copy = copies[0].copy
-    current = handle.get(copy.key, sort_key=copy.sort_key)
+    current = handle.get(copy.key, sort_key=copy.sort_key, sloppy=False)
     if table.resolution == "lww" and current.values:
         raise CommandFailed(
             f"{shown(copy.key)!r} already has a value. A restore would overwrite it, because the "
@@ -303,6 +316,7 @@ def _restore_values(client: Client, table: TableDescription, copies: list[StaleC
         handle.put(
             copy.key,
             sibling.value or b"",
+            context=None,  # A blind write, because the key's current values must stay.
             sort_key=copy.sort_key,
             content_type=sibling.content_type,
             ttl_seconds=(sibling.expiry - now) / 1_000_000 if sibling.expiry else None,
@@ -312,6 +326,13 @@ def _restore_values(client: Client, table: TableDescription, copies: list[StaleC
 
 def _is_unexpired(sibling: Sibling, now: int) -> bool:
     return not sibling.expiry or sibling.expiry > now
+
+
+def _accept_loss(client: Client, node: str) -> None:
+    """Let a partition's only owner report the keys that it has lost to damage as missing."""
+    if (member := client.topology.named(node)) is not None:
+        request = AsideDiscard(0, [], accepts_loss=True)
+        client.runtime.run(ControlRequest(request, AsideDiscarded, target=member.id))
 
 
 def _discard(client: Client, entries: Iterable[StaleCopyOnNode]) -> int:

@@ -44,7 +44,7 @@ def top(
     only while this command runs. With TLS, it needs the right to administer the whole cluster.
 
     Requests of all APIs are counted by partition key. The counts of tables are exact. A key's rate
-    can be too low by at most the figure in the column error/s.
+    can be too low by at most the figure in the column undercount/s.
 
     Nodes that do not report are listed. With --seconds, the exit code is 1 if no node reports.
     """
@@ -90,7 +90,7 @@ def _show(report: Top, is_live: bool) -> None:
         out.line()
     if report.keys:
         out.table(
-            ["table", "key", *RATE_COLUMNS, ">error/s"],
+            ["table", "key", *RATE_COLUMNS, ">undercount/s"],
             [
                 [key.table, _label(key, is_live), *_rates(report, key), _bound(report, key.error)]
                 for key in report.keys
@@ -98,7 +98,7 @@ def _show(report: Top, is_live: bool) -> None:
         )
         out.line()
     if any(key.error for key in report.keys):
-        out.note("A key's rate can be too low by up to its error, but is never too high.")
+        out.note("A key's rate can be too low by up to its undercount, but is never too high.")
     if report.unlisted_max:
         out.note(f"No other key had more than {_bound(report, report.unlisted_max)} requests/s.")
     for name, reason in report.missing.items():

@@ -76,7 +76,11 @@ def set_rights(
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Change a user's permissions or rate limits. Anything that you do not specify is kept."""
+    """Change a user's permissions or rate limits. Anything that you do not specify is kept.
+
+    A reduced permission takes effect at once. The exit code is 4 unless most machines of each
+    region have stored it, because a failover could undo it. Repeat the command in that case.
+    """
     changed = rights.by_table() | dict.fromkeys(none or (), "none")
     _change(nodes, name, "set", changed, limit)
 
@@ -103,6 +107,9 @@ def key(
 
     To rotate a key without downtime, add a key with --new, give it to all applications, and then
     revoke the old key with --end.
+
+    A revocation takes effect at once. The exit code is 4 unless most machines of each region have
+    stored it, because a failover could undo it. Repeat the command in that case.
     """
     if new == (end is not None):
         raise SettingsInvalid(
@@ -112,7 +119,11 @@ def key(
 
 
 def remove(name: UserName, nodes: Nodes = DEFAULT_NODES) -> None:
-    """Remove a user, and revoke all of its keys and permissions."""
+    """Remove a user, and revoke all of its keys and permissions.
+
+    The removal takes effect at once. The exit code is 4 unless most machines of each region have
+    stored it, because a failover could undo it. Repeat the command in that case.
+    """
     _change(nodes, name, "remove")
 
 
@@ -154,15 +165,7 @@ def _change(
             name, action, rights=rights, limits=dict(limit or ()), serial=serial
         )
         members = {member.id: member.name for member in client.topology.members}
-        # List the nodes of this command's own region first in the connection URL, because a client
-        # prefers the region of its first address.
-        local_ids = {member.id for member in client.runtime.local_topology.members}
-        in_order = sorted(client.topology.members, key=lambda member: member.id not in local_ids)
-        addresses = ",".join(member.address for member in in_order)
-    login = ""
-    if changed.key and changed.user is not None:
-        user = f"{name}.{changed.user.keys[-1]}"
-        login = format_connection_url(addresses, changed.ca, user, changed.key)
+        login = connection_url(client, changed)
     missing = [members.get(member, str(member)) for member in changed.unreached]
     known = [name for member, name in members.items() if member not in changed.unreached]
     rights_now = None if changed.user is None else changed.user.rights
@@ -175,6 +178,19 @@ def _change(
         )
     if login:
         out.line(login)
+
+
+def connection_url(client: Client, changed: UserChanged) -> str:
+    """Return the connection URL with the access key that a change has issued, or ""."""
+    if not changed.key or changed.user is None:
+        return ""
+    # List the nodes of this command's own region first, because a client prefers the region of its
+    # first address.
+    local_ids = {member.id for member in client.runtime.local_topology.members}
+    in_order = sorted(client.topology.members, key=lambda member: member.id not in local_ids)
+    addresses = ",".join(member.address for member in in_order)
+    key_name = f"{changed.user.name}.{changed.user.keys[-1]}"
+    return format_connection_url(addresses, changed.ca, key_name, changed.key)
 
 
 def _outcome(name: str, changed: UserChanged, known: str) -> str:

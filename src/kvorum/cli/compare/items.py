@@ -7,18 +7,15 @@ source has had, or the wait is over. Memory is constant, because the scan pauses
 """
 
 import time
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
-from decimal import Decimal
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
-from kvorum.api.dynamodb.schema.attribute_values import SETS, Item, Value
-from kvorum.api.dynamodb.store.index_maintenance import FIVE_YEARS_SECONDS
+from kvorum.api.dynamodb.schema.attribute_values import Item
 from kvorum.cli.framework.output import out
-
-if TYPE_CHECKING:
-    from kvorum.cli.compare.remote_table import RemoteTable
+from kvorum.cli.remote.items import are_equal, canonical, has_expired
+from kvorum.cli.remote.table import RemoteTable
 
 SUSPECTS_MAX: Final = 1000
 REREAD_ITEMS: Final = 100  # The suspects whose items are in memory together.
@@ -32,22 +29,6 @@ class Finding(NamedTuple):
     kind: Kind
     key: Item
     attributes: list[str]  # The names of the attributes that differ, if both tables have the item.
-
-
-def canonical(value: Value | None) -> Any:
-    """Return a form that is equal for equal values: sets are unordered, and numbers are exact."""
-    if value is None:
-        return None
-    ((kind, content),) = value.items()
-    if kind == "N":
-        content = Decimal(content).as_integer_ratio()
-    elif kind in SETS:
-        content = sorted(canonical({SETS[kind]: member}) for member in content)
-    elif kind == "L":
-        content = [canonical(member) for member in content]
-    elif kind == "M":
-        content = sorted((name, canonical(member)) for name, member in content.items())
-    return kind, content
 
 
 def _digest(item: Item | None) -> bytes:
@@ -66,9 +47,10 @@ class _Suspect:
 class ItemComparison:
     """One comparison of two tables that have the same key attributes."""
 
-    def __init__(self, source: "RemoteTable", target: "RemoteTable", wait_seconds: float) -> None:
+    def __init__(self, source: RemoteTable, target: RemoteTable, wait_seconds: float) -> None:
         self._source = source
         self._target = target
+        self._keys = source.keys
         self._wait_seconds = wait_seconds
         self.scanned = {"source": 0, "target": 0}
 
@@ -77,18 +59,18 @@ class ItemComparison:
         yield from self._scan("target", self._target, self._source, keys_only=True)
 
     def _scan(
-        self, side: str, scanned: "RemoteTable", other: "RemoteTable", keys_only: bool
+        self, side: str, scanned: RemoteTable, other: RemoteTable, keys_only: bool
     ) -> Iterator[Finding]:
         suspects: dict[Hashable, _Suspect] = {}
-        for page in scanned.pages(keys_only):
-            items = self._by_key(page)
-            others = self._by_key(other.get([*map(self._key_of, items.values())], keys_only))
+        for page, _ in scanned.pages(keys_only):
+            items = self._keys.index(page)
+            others = self._keys.index(other.get([*map(self._keys.of, items.values())], keys_only))
             for identity, item in items.items():
-                if item != others.get(identity) and _digest(item) != _digest(others.get(identity)):
-                    suspects[identity] = _Suspect(self._key_of(item))
+                if not are_equal(item, others.get(identity)):
+                    suspects[identity] = _Suspect(self._keys.of(item))
             self.scanned[side] += len(page)
             # AWS updates this count only every few hours.
-            estimate = max(self.scanned[side], scanned.description.get("ItemCount", 0))
+            estimate = max(self.scanned[side], scanned.item_count)
             out.progress(f"{side}: {self.scanned[side]:,} of about {estimate:,} items")
             if len(suspects) >= SUSPECTS_MAX:
                 yield from self._settle(suspects)
@@ -104,8 +86,8 @@ class ItemComparison:
             for start in range(0, len(identities), REREAD_ITEMS):
                 group = identities[start : start + REREAD_ITEMS]
                 keys = [suspects[identity].key for identity in group]
-                sources = self._by_key(self._source.get(keys))
-                targets = self._by_key(self._target.get(keys))
+                sources = self._keys.index(self._source.get(keys))
+                targets = self._keys.index(self._target.get(keys))
                 for identity in group:
                     suspect = suspects[identity]
                     source, target = sources.get(identity), targets.get(identity)
@@ -123,7 +105,8 @@ class ItemComparison:
                 pause *= 2
 
     def _judge(self, suspect: _Suspect, source: Item | None, target: Item | None) -> Finding:
-        if (source is None or target is None) and self._has_expired(source or target or {}):
+        expiry = self._source.expiry_attribute or self._target.expiry_attribute
+        if (source is None or target is None) and has_expired(source or target or {}, expiry):
             return Finding("expired", suspect.key, [])
         # If only one of the tables changes the item, the target is not following the source.
         if len(suspect.source_states) > 1 and len(suspect.target_states) > 1:
@@ -135,16 +118,3 @@ class ItemComparison:
             name for name in names if canonical(source.get(name)) != canonical(target.get(name))
         ]
         return Finding("different", suspect.key, differing)
-
-    def _has_expired(self, item: Item) -> bool:
-        """Return whether time to live may delete the item. DynamoDB ignores very old times."""
-        name = self._source.expiry_attribute or self._target.expiry_attribute
-        number, now = item.get(name, {}).get("N"), time.time()
-        return number is not None and now - FIVE_YEARS_SECONDS <= float(number) // 1 <= now
-
-    def _key_of(self, item: Item) -> Item:
-        return {name: item[name] for name in self._source.key_names}
-
-    def _by_key(self, items: Iterable[Item]) -> dict[Hashable, Item]:
-        names = self._source.key_names
-        return {tuple(canonical(item[name]) for name in names): item for item in items}

@@ -10,12 +10,13 @@ from typing import Annotated
 import kvorum
 from kvorum.backup.creation.create import make_backup, notify_nodes
 from kvorum.backup.creation.disk_history import open_backup_losses
-from kvorum.backup.creation.scheduler import BackupScheduler
+from kvorum.backup.creation.scheduler import BackupIncomplete, BackupScheduler
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.pruning.retention import prune
 from kvorum.backup.repository import now_in_utc
+from kvorum.backup.restoring.completeness import lacks_snapshot
 from kvorum.backup.stores.files import describe_error, is_full
 from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.cli.data.backup_continuous import run_service
@@ -28,6 +29,7 @@ from kvorum.cli.data.backup_output import (
     show_backup,
     show_failure,
     show_removed,
+    show_repair,
     warn_about_clock,
     warn_if_no_snapshot,
 )
@@ -48,7 +50,8 @@ def backup(
     incomplete: Annotated[
         bool,
         "--incomplete",
-        ("Back up whatever can be read, even if most replicas of a partition are unreachable."),
+        "Accept a backup that may lack writes or is not a snapshot, and back up whatever can be "
+        "read even if most replicas of a partition are unreachable.",
     ] = False,
     every: Annotated[
         Duration | None,
@@ -61,12 +64,6 @@ def backup(
         Duration | None, "--keep TIME", "Remove backups that are older than this, for example 30d."
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
-    require_complete: Annotated[
-        bool,
-        "--require-complete",
-        "Treat an incomplete backup as a failure: save it, but exit with 1. With --every, retry "
-        "without waiting for the next interval.",
-    ] = False,
     key_file: KeyFile = None,
     continuous: Annotated[
         bool,
@@ -77,13 +74,13 @@ def backup(
     """Back up a running cluster to a folder or bucket: once, periodically or continuously.
 
     Backups are incremental: of the 65,536 ranges of keys, only those with a change are copied
-    again. If a backup is interrupted, run the same command again to resume it.
+    again. Reused data is verified, and copied again if it is damaged. If a backup is interrupted,
+    run the same command again to resume it.
 
-    The backup contains all writes that any region acknowledged before the command began. If it may
-    lack some, for example because a region is unreachable, it is marked incomplete. --keep never
-    removes the last complete backup. The backup is a snapshot of the whole cluster, with whole
-    DynamoDB transactions. If too few nodes can send their write-ahead logs for that, the command
-    says so.
+    The backup contains all writes that any region acknowledged before the command began, and is a
+    snapshot of the whole cluster, with whole DynamoDB transactions. If the command cannot ensure
+    that, for example because a region is unreachable, it saves the backup and exits with 1, unless
+    you pass --incomplete. --keep never removes the last complete backup.
 
     With --continuous or --every, the command runs until Ctrl-C or SIGTERM. It reports failures and
     retries.
@@ -92,7 +89,8 @@ def backup(
         destination, key_file, is_written=True, is_service=continuous or every is not None
     )
     if continuous:
-        _check_continuous(keep, require_complete)
+        if ambiguity := _keep_ambiguity(keep, None):
+            raise SettingsInvalid(ambiguity)
         run_service(folder, nodes, every, keep, incomplete)
         return
     cluster = ClusterTracker(nodes)
@@ -105,7 +103,7 @@ def backup(
             out.note(f"no backup was removed, because {ambiguity}")
         elif keep is not None:
             _remove_expired(folder, manifest.cluster, keep, clock_offset)
-        if require_complete:
+        if not incomplete:
             _check_complete(manifest)
         return
     if keep is not None and keep < every:
@@ -124,7 +122,7 @@ def backup(
             except KvorumError as error:
                 # Report the error without raising it, because the backup itself has succeeded.
                 _report_failure(error)
-        if require_complete:
+        if not incomplete:
             _check_complete(manifest)
 
     def free_space() -> None:
@@ -143,21 +141,12 @@ def backup(
     out.note("stopped")
 
 
-def _check_continuous(keep: Duration | None, require_complete: bool) -> None:
-    if ambiguity := _keep_ambiguity(keep, None):
-        raise SettingsInvalid(ambiguity)
-    if require_complete:
-        raise SettingsInvalid(
-            "--require-complete cannot be combined with --continuous, which never reports a time "
-            "as restorable if writes may be missing"
-        )
-
-
 def _check_complete(manifest: Manifest) -> None:
-    if not manifest.is_complete:
-        raise CommandFailed(
-            "the backup was saved, but may lack acknowledged writes, which --require-complete "
-            "does not accept. `kvorum status` shows the nodes that need attention"
+    if not manifest.is_complete or lacks_snapshot(manifest):
+        defect = "is not a snapshot" if manifest.is_complete else "may lack acknowledged writes"
+        raise BackupIncomplete(
+            f"the backup was saved, but {defect}. `kvorum status` shows the nodes that need "
+            "attention. To accept such a backup, pass --incomplete"
         )
 
 
@@ -204,9 +193,13 @@ def _back_up(
         with cluster.connect() as client:
             clock_offset = clock_lead(client, now_in_utc)
             cluster_id = client.topology.cluster_id.hex()
-            path, manifest = make_backup(
-                client, folder, software, incomplete, _show_progress, now_in_utc
-            )
+            options = incomplete, _show_progress, now_in_utc, show_repair
+            path, manifest = make_backup(client, folder, software, *options)
+            if manifest.is_complete and lacks_snapshot(manifest) and not incomplete:
+                # The nodes that were missing at the start have returned. The second backup reuses
+                # the data of the first.
+                out.note(f"{path.name} is not a snapshot, so another backup follows")
+                path, manifest = make_backup(client, folder, software, *options)
             losses = open_backup_losses(folder)
             try:
                 notify_nodes(client, manifest, None if every is None else every.delta)

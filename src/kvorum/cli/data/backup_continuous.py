@@ -25,6 +25,7 @@ from kvorum.cli.data.backup_output import (
     show_backup,
     show_failure,
     show_removed,
+    show_repair,
     warn_about_clock,
 )
 from kvorum.cli.framework.common_options import connect_to
@@ -48,6 +49,11 @@ class _PrintedEvents(ServiceEvents):
     def on_base(self, path: BackupPath, manifest: Manifest) -> None:
         with self._lock:
             show_backup(path, manifest)
+
+    @override
+    def on_repair(self, problems: list[str]) -> None:
+        with self._lock:
+            show_repair(problems)
 
     @override
     def on_coverage(self, verdict: Verdict) -> None:

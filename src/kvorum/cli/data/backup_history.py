@@ -25,6 +25,7 @@ from kvorum.cli.framework.output import out, shown, typed_bytes
 from kvorum.cli.framework.parser import nearest
 from kvorum.cli.framework.time_arguments import Moment
 from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.model.dynamodb_cuts import without_undo
 from kvorum.model.dynamodb_locks import LOCK_SEPARATOR
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
@@ -218,7 +219,10 @@ def _show_version(version: Version, numbers: dict[bytes, bytes]) -> list[str]:
     contents = contents_of(visible_in(version.record, resolution, 0))
     if is_item:
         items = [
-            each._replace(data=json_of(each.data.partition(LOCK_SEPARATOR)[0])) for each in contents
+            each._replace(
+                data=json_of((without_undo(each.data) or b"").partition(LOCK_SEPARATOR)[0])
+            )
+            for each in contents
         ]
         contents = tuple(item for item in items if item.data)
         for name, value in decode_item(contents[0].data).items() if contents else ():

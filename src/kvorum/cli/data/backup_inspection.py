@@ -20,6 +20,7 @@ from kvorum.backup.repository import (
     find_backup,
     now_in_utc,
 )
+from kvorum.backup.restoring.completeness import lacks_snapshot, shortfall_of
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.stores.files import describe_error
 from kvorum.backup.stores.location import BackupPath
@@ -30,7 +31,6 @@ from kvorum.cli.data.backup_output import (
     completeness,
     document_of,
     file_errors_as,
-    verdict_of,
     warn_if_incomplete,
 )
 from kvorum.cli.framework.common_options import directory
@@ -47,11 +47,16 @@ def verify(
         "--at TIME",
         "Check only the files that kvorum restore --at reads for this time or backup name.",
     ] = None,
+    incomplete: Annotated[
+        bool, "--incomplete", "Accept an undamaged backup that kvorum restore calls incomplete."
+    ] = False,
 ) -> None:
     """Check every record of a backup for damage. Exits with 1 if any record is damaged.
 
     For a continuous backup, this also checks the chain of log files, and all base backups. Use
     --at to check one time instead of the whole history.
+
+    The exit code is also 1 if the backup or the time is incomplete, unless you pass --incomplete.
     """
     source = open_location(location, key_file)
     with file_errors_as(source):
@@ -68,8 +73,14 @@ def verify(
             log = check_log(opened, out.count)
     document = {"backup": str(opened.path)} | checked._asdict() | completeness(manifest)
     out.json(document | {"log": log._replace(problems=log.problems[:PROBLEMS_MAX])._asdict()})
+    # A base is no snapshot either, but is meant to be restored with its log.
+    is_partial = not manifest.is_complete or (
+        lacks_snapshot(manifest) and not isinstance(chosen, RestorePoint)
+    )
+    shortfall = shortfall_of(manifest, "") if is_partial else ""
     if not checked.damaged:
-        out.line(f"{verdict_of(manifest)}: {records_text(checked.records)} in {opened.path}")
+        verdict = "incomplete" if shortfall else "ok"
+        out.line(f"{verdict}: {records_text(checked.records)} in {opened.path}")
     warn_if_incomplete(opened.path, manifest)
     if checked.damaged:
         raise CommandFailed(
@@ -87,6 +98,13 @@ def verify(
     if log.files:
         files = f"{log.files:,} log file{'' if log.files == 1 else 's'}"
         out.line(f"ok: {records_text(log.records)} in {files}")
+    # The restore points of a continuous backup can be complete although its newest base is not.
+    has_points = at is None and log.files > 0 and manifest.first_log_file > 0
+    if shortfall and not (incomplete or has_points):
+        raise CommandFailed(
+            f"the backup is undamaged, but {shortfall}. Make a new backup, or pass --incomplete to "
+            "accept this one"
+        )
 
 
 def _arrange_repair(location: BackupPath) -> str:

@@ -11,6 +11,7 @@ from kvorum.api.admin.json_views import duration_text
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.formats.manifest import Manifest, readable_manifests
+from kvorum.backup.restoring.completeness import lacks_snapshot
 from kvorum.backup.stores.files import describe_error, is_full
 from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
@@ -73,7 +74,8 @@ def show_backup(path: BackupPath, manifest: Manifest) -> None:
     """Report a backup that has just been made."""
     out.json(document_of(path, manifest))
     copied = f"{size_text(manifest.copied_bytes)} of {size_text(manifest.bytes)} copied"
-    out.line(f"{verdict_of(manifest)}: {records_text(manifest.records)} in {path}, {copied}")
+    verdict = "incomplete" if lacks_snapshot(manifest) else verdict_of(manifest)
+    out.line(f"{verdict}: {records_text(manifest.records)} in {path}, {copied}")
     warn_if_incomplete(path, manifest)
 
 
@@ -87,6 +89,14 @@ def show_failure(error: KvorumError, now: datetime, due: datetime | None = None)
 
 def show_removed(backups: int) -> None:
     out.note(f"{backups:,} older backup{'' if backups == 1 else 's'} removed")
+
+
+def show_repair(problems: list[str]) -> None:
+    out.note(
+        f"an earlier backup is damaged ({problems[0]}), so this backup copies the damaged parts "
+        f"({len(problems):,} in all) from the cluster again. Earlier backups stay damaged. Check "
+        "the disk or bucket"
+    )
 
 
 def verdict_of(manifest: Manifest) -> str:

@@ -28,6 +28,9 @@ from kvorum.errors import (
     SettingsInvalid,
     TooLarge,
 )
+from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
+from kvorum.wire.messages.listing import KeysAnswer
+from kvorum.wire.messages.ranges import RangeAnswer
 
 RecordId = tuple[bytes, bytes]  # A key and a sort key.
 
@@ -47,6 +50,10 @@ class BulkDelete:
         self._r = r
         self._may_lower_quorum = r is None
         self._write_options = write_options
+        # The search does not follow the table's ``sloppy_reads``, because it decides what exists.
+        self._is_sloppy = bool(write_options["sloppy"])
+        # Whether the user has chosen the quorums, and so accepts what they can miss.
+        self._accepts_partial = self._is_sloppy or r is not None or write_options["w"] is not None
         self._records: dict[RecordId, None] = {}
         self._missing: list[bytes] = []  # The keys that were named, but have no record.
         self._is_partial = False  # Whether a read has had fewer than ``r`` up-to-date owners.
@@ -94,13 +101,14 @@ class BulkDelete:
 
     def _find_prefix(self, prefix: bytes) -> None:
         """Select all records of the keys that begin with a prefix."""
-        listing = Listing(self._table.name, prefix, self._r, self._write_options["sloppy"])
+        listing = Listing(self._table.name, prefix, self._r, self._is_sloppy)
         with printed_warnings():
             while not listing.done:
                 (page,) = self._client.runtime.run_many(
                     [listing.next_page()], True, waits_for_limits=True
                 )
                 self._select(listing.read_page(page))
+                self._note_caveats(page)
 
     def _find_keys(self, lines: list[Readings]) -> None:
         # The escaped form of a key can be longer than any key, and then it cannot exist as one.
@@ -120,12 +128,18 @@ class BulkDelete:
                         if isinstance(page, KvorumError):
                             raise page
                         self._select([(one.key, one.sort_key) for one in walk.read_page(page)])
+                        self._note_caveats(page)
                         if walk.done:
                             del walks[key]
 
     def _walk(self, key: bytes) -> RangeWalk:
-        query = range_query(key, None, None, False, self._r, self._write_options["sloppy"])
+        query = range_query(key, None, None, False, self._r, self._is_sloppy)
         return RangeWalk(self._table.name, query, None, BYTES)
+
+    def _note_caveats(self, page: object) -> None:
+        if isinstance(page, KeysAnswer | RangeAnswer):
+            caveats = FALLBACK_READ | (MAY_MISS if self._may_lower_quorum else 0)
+            self._is_partial |= page.flags & caveats != 0
 
     def _select(self, records: list[RecordId]) -> None:
         self._records.update(dict.fromkeys(records))
@@ -157,10 +171,19 @@ class BulkDelete:
         self._delete(records)
         missing = [bytes_document(key) for key in self._missing]
         counts = {"keys": len(keys), "records": len(records)}
-        out.json({"outcome": "ok", **counts, "missing": missing, "partial_read": self._is_partial})
+        has_failed = self._is_partial and not self._accepts_partial
+        outcome = "partial" if has_failed else "ok"
+        out.json(
+            {"outcome": outcome, **counts, "missing": missing, "partial_read": self._is_partial}
+        )
         if self._is_partial:
             out.note(PARTIAL_READ_NOTE)
-        out.line(f"ok: {amount} deleted")
+        out.line(f"{outcome}: {amount} deleted")
+        if has_failed:
+            raise CommandFailed(
+                "some keys or values may remain. Run the command again when `kvorum status` "
+                "reports a healthy cluster, or accept a partial result with --sloppy"
+            )
 
     def _delete(self, records: list[RecordId]) -> None:
         deleted = 0

@@ -146,10 +146,10 @@ def _tables_with_position(client: Client, key: str) -> list[str]:
     """Return the tables in which a consumer of ``changes()`` has saved its position."""
     stores = []
     with suppress(UnknownTable):
-        if client.table(CONSUMERS).get(key):
+        if client.table(CONSUMERS).get(key, sloppy=False):
             stores.append(CONSUMERS)
     # A table with the old name may belong to an application.
     with suppress(UnknownTable, NotAllowed):
-        if saved_position(client.table(LEGACY_CONSUMERS).get(key)):
+        if saved_position(client.table(LEGACY_CONSUMERS).get(key, sloppy=False)):
             stores.append(LEGACY_CONSUMERS)
     return stores

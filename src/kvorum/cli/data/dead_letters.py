@@ -7,6 +7,7 @@ from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, TableName,
 from kvorum.cli.framework.output import out, require_consent, shown
 from kvorum.cli.framework.time_arguments import local_text
 from kvorum.client.sync_client import Client
+from kvorum.errors import CommandFailed
 from kvorum.triggers.dead_letters import DeadLetter, DeadLetters
 
 TriggerName = Annotated[str, "--name NAME", "The name of the trigger."]
@@ -87,19 +88,20 @@ def retry(
     A running trigger does so within seconds, and a stopped one at its next start. A dead letter is
     removed when its delivery succeeds. For an atomic or DynamoDB table, the stored change is
     delivered, unless it is superseded because a newer change of its key has been delivered since.
-    For other tables, the key's current state is delivered.
+    The exit code is then 1. For other tables, the key's current state is delivered.
     """
     with connect_to(nodes) as client:
         letters = _letters_of(client, table, name)
         chosen = letters.select(ids or None)
         count = letters.retry(chosen, force=force)
     out.line(f"queued {_counted(count)} for the trigger {name} to retry")
-    if superseded := len(chosen) - count:
-        out.note(
+    superseded = len(chosen) - count
+    out.json({"queued": count, "superseded": superseded})
+    if superseded:
+        raise CommandFailed(
             f"skipped {_counted(superseded)}, because newer changes of the same keys have been "
             "delivered. Use `kvorum dead-letters discard`, or --force to deliver the old changes"
         )
-    out.json({"queued": count, "superseded": superseded})
 
 
 def discard(

@@ -3,6 +3,7 @@
 Both formats are lossless. In CSV, the last column, ``encoding``, describes any cells that are not
 plain text. For example, ``base64 value`` means that the value is base64-encoded, and ``quoted``
 means that cells that a spreadsheet would interpret as formulas are prefixed with a single quote.
+A formula that ``quoted`` does not cover, such as one after a space, is written in base64.
 """
 
 import csv
@@ -23,7 +24,7 @@ from typing import Annotated, Any, BinaryIO, Final, Literal
 import msgspec
 
 from kvorum.api.admin.json_views import text_document
-from kvorum.base.operating_system import copy_permissions
+from kvorum.base.operating_system import create_private
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.exported_elements import elements_in, exported_fields
 from kvorum.cli.framework.common_options import (
@@ -47,23 +48,33 @@ from kvorum.client.ops.requests import decode_bare_value
 from kvorum.client.record_listing import PageRequest, ReadRow, RecordWalk, records_of
 from kvorum.client.results import EPOCH, oldest_first
 from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid, UnknownTable
+from kvorum.errors import (
+    CommandFailed,
+    IncompleteReadWarning,
+    NotAllowed,
+    SettingsInvalid,
+    UnknownTable,
+)
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 
 FormatName = Literal["jsonl", "csv"]
 CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbitrary bytes.
-COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
+CONTENT_TYPE: Final = "content_type"
+COLUMNS: Final = (*CELLS, CONTENT_TYPE, "expires_at", "sibling", "encoding")
 BUFFER_BYTES: Final = 256 << 10  # The size of the writes to a file.
 QUOTED: Final = "quoted"
 BASE64: Final = "base64"
 NEVER: Final = "never"  # In the column ``expires_at``.
-_ENCODING_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
+_ENCODING_WORDS: Final = frozenset((*CELLS, CONTENT_TYPE, BASE64, QUOTED))
 # Matches a cell that a spreadsheet would treat as a formula. Export prefixes such a cell with a
 # quote, and import removes one quote. Cells that already have leading quotes must match too, or
 # import would remove a quote that belongs to the data.
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _QUOTED: Final = re.compile(r"'+[=+\-@\t\r]")
+# Some spreadsheets also accept leading white space or the full-width forms of the signs. The rule
+# for quotes cannot be extended to these, because an import would then misread existing exports.
+_RARE_FORMULA: Final = re.compile(r"\s+=|\n[+\-@]|[\uff1d\uff0b\uff0d\uff20]")
 _NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?")
 
 
@@ -92,29 +103,27 @@ def export(
     field stored if that is needed to preserve the exact bytes of its elements.
 
     CSV has a column for each of these fields, and a row for each sibling. Binary data is written in
-    base64. A cell that a spreadsheet would interpret as a formula is prefixed with a quote, unless
-    the output is a pipe. The last column records these encodings, so that kvorum import can undo
-    them.
+    base64. A cell that a spreadsheet would interpret as a formula is prefixed with a quote. The
+    last column records these encodings, so that kvorum import can undo them.
 
     A DynamoDB table (--table dynamodb.NAME) is written as DynamoDB JSON, one item per line, in the
     format of DynamoDB's exports to S3.
 
-    An existing file is replaced only after the export has finished, and keeps its permissions. If
-    the name ends in .gz, the file is compressed.
+    Only its owner can read a new file. An existing file is replaced only after the export has
+    finished, and keeps its permissions. If the name ends in .gz, the file is compressed.
 
     An export reads with the table's read quorum, and fails if too few owners are available. It is
     not a snapshot, so it may miss writes that are made while it runs.
     """
     is_csv = (format or _format_of(file)) == "csv"
     to_file = file != "-"
-    # Escape formulas and write a byte order mark only for a regular file. A pipe or device is read
-    # by a program, not by a spreadsheet.
+    # Spreadsheets need a byte order mark to detect UTF-8, but it would confuse a pipe's reader.
     for_spreadsheet = to_file and not _is_special(Path(file))
-    sloppy = allow_incomplete or None
+    sloppy = allow_incomplete  # The table's ``sloppy_reads`` does not apply to a copy of it.
     count = 0
     file_is_table_name = False
     shows_progress = to_file or not sys.stdout.isatty()
-    with connect_to(nodes) as client, printed_warnings(), atomic_output(file) as write:
+    with connect_to(nodes) as client, printed_warnings() as caught, atomic_output(file) as write:
         if (items := dynamodb_table(client, table)) is not None:
             if is_csv:
                 raise SettingsInvalid(
@@ -127,7 +136,7 @@ def export(
             has_default = _has_default_ttl(client, table)
             write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
             records = client.table(table).records(prefix=typed_bytes(prefix), r=r, sloppy=sloppy)
-            lines = (csv_lines(record, for_spreadsheet, has_default) for record in records)
+            lines = (csv_lines(record, has_default) for record in records)
         else:
             lines = _json_lines(client, table, typed_bytes(prefix), r, sloppy)
         for line in lines:
@@ -135,6 +144,12 @@ def export(
             count += 1
             if shows_progress:
                 out.count(count)
+        may_lack_records = any(one.category is IncompleteReadWarning for one in caught)
+        if may_lack_records and not allow_incomplete and r is None:
+            raise CommandFailed(
+                "the export may lack records, because too few up-to-date owners are available. Run "
+                "the command again later, or pass --allow-incomplete"
+            )
         file_is_table_name = to_file and table == DEFAULT_TABLE != file and _is_table(client, file)
     if to_file:
         out.json({"file": text_document(file), "records": count})
@@ -200,12 +215,9 @@ def atomic_output(file: str) -> Iterator[Callable[[bytes], object]]:
 @contextmanager
 def _replacement(path: Path, temporary: Path) -> Iterator[BinaryIO]:
     """Create the file that will replace ``path``. It is never readable by more users than that."""
-    exists = path.exists()
     temporary.unlink(missing_ok=True)  # A killed export with the same process id can have left it.
-    opener = partial(os.open, mode=0o600 if exists else 0o666)
+    opener = partial(create_private, like=path if path.exists() else None)
     with open(temporary, "xb", BUFFER_BYTES, opener=opener) as stream:
-        if exists:
-            copy_permissions(path, stream.fileno())
         yield stream
 
 
@@ -300,31 +312,42 @@ def json_text(data: bytes) -> str | dict[str, bytes]:
         return {"base64": data}  # msgspec encodes bytes as base64.
 
 
-def csv_lines(record: Record[bytes], quote: bool, marks_permanent: bool = False) -> bytes:
-    """Return a record as CSV, one line per sibling. ``quote`` escapes spreadsheet formulas."""
+def csv_lines(record: Record[bytes], marks_permanent: bool = False) -> bytes:
+    """Return a record as CSV, one line per sibling. No cell is a spreadsheet formula."""
     if record.found.resolution >= Resolution.SET:
         raise CommandFailed("sets, maps and counters cannot be exported as CSV. Use --format jsonl")
     live_versions = [version for version in oldest_first(record.found) if version.value is not None]
     lines = []
     for number, version in enumerate(live_versions, 1):
-        encoding: list[str] = []
-        cells = []
-        for name, data in zip(
-            CELLS, (record.key, record.sort_key, version.value or b""), strict=True
-        ):
-            try:
-                cells.append(data.decode())
-            except UnicodeDecodeError:
-                cells.append(b64encode(data).decode())
-                encoding += [name] if encoding else [BASE64, name]
-        if quote and any(map(_is_formula, cells)):
-            cells = [f"'{cell}" if _is_formula(cell) else cell for cell in cells]
-            encoding.append(QUOTED)
+        cells, encoding = _encoded_cells(
+            record.key, record.sort_key, version.value or b"", version.content_type
+        )
         permanent = NEVER if marks_permanent else ""
         expiry = expiry_time(version.expiry).isoformat() if version.expiry else permanent
         sibling = str(number) if len(live_versions) > 1 else ""
-        lines.append(csv_line((*cells, version.content_type, expiry, sibling, " ".join(encoding))))
+        lines.append(csv_line((*cells, expiry, sibling, " ".join(encoding))))
     return b"".join(lines)
+
+
+def _encoded_cells(
+    key: bytes, sort_key: bytes, value: bytes, content_type: str
+) -> tuple[list[str], list[str]]:
+    """Return the cells that users have written, and the words of the column ``encoding``."""
+    cells, in_base64 = [], []
+    for name, data in zip(CELLS, (key, sort_key, value), strict=True):
+        cell = json_text(data)
+        if not isinstance(cell, str) or _RARE_FORMULA.match(cell):
+            cell = b64encode(data).decode()
+            in_base64.append(name)
+        cells.append(cell)
+    is_quoted = any(map(_is_formula, cells))
+    cells = [f"'{cell}" if _is_formula(cell) else cell for cell in cells]
+    if _is_formula(content_type) or _RARE_FORMULA.match(content_type):
+        # In base64, only a first byte that UTF-8 does not have would become a plus sign.
+        content_type = b64encode(content_type.encode()).decode()
+        in_base64.append(CONTENT_TYPE)
+    encoding = [BASE64, *in_base64] if in_base64 else []
+    return [*cells, content_type], [*encoding, QUOTED] if is_quoted else encoding
 
 
 def _is_formula(cell: str) -> bool:

@@ -9,7 +9,6 @@ import json
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from msgspec import to_builtins
@@ -23,7 +22,8 @@ from kvorum.api.admin.json_views import (
 from kvorum.base.bounded_input import read_file, read_stream
 from kvorum.base.config import VALUE_BYTES_LIMIT
 from kvorum.base.file_errors import using
-from kvorum.cli.data.missing_values import fallback_caveat, no_value_error, with_sort_keys_note
+from kvorum.cli.data.missing_values import no_value_error, with_sort_keys_note
+from kvorum.cli.data.time_to_live import TimeToLive
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -33,6 +33,7 @@ from kvorum.cli.framework.common_options import (
     R,
     RecordName,
     Sloppy,
+    SloppyRead,
     SortKey,
     TableName,
     Timeout,
@@ -50,7 +51,15 @@ from kvorum.cli.framework.parser import BadParameter, MissingParameter, Verbatim
 from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE
 from kvorum.client.arguments import JSON, put_options, table_name
 from kvorum.client.ops.requests import make_change, make_get
-from kvorum.client.results import Found, Sibling, Stored, after_read, live_versions, oldest_first
+from kvorum.client.results import (
+    Found,
+    Sibling,
+    Stored,
+    after_read,
+    live_versions,
+    may_be_outdated,
+    oldest_first,
+)
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
     BadRequest,
@@ -129,7 +138,7 @@ COUNTER_USAGE: Final = (
 def get(
     record: RecordName,
     r: R = None,
-    sloppy: Sloppy = None,
+    sloppy: SloppyRead = None,
     one: Annotated[
         bool,
         "--one",
@@ -243,16 +252,9 @@ def _print_notes(found: Found) -> None:
 
 
 def _warn_if_possibly_stale(found: Found) -> None:
-    """Warn if the read may have missed acknowledged writes."""
-    if found.fallback_read:
-        out.note(
-            "too few of the key's owners responded, so a fallback node was read instead (a node "
-            "that temporarily stands in for an owner). The result may be out of date"
-        )
-    if found.may_miss_acknowledged:
-        out.note(
-            "this read included a replica that is still catching up, so it may have missed a write"
-        )
+    """Warn if settings other than the defaults have let the read miss acknowledged writes."""
+    if may_be_outdated(found):
+        out.note("too few up-to-date owners of the key responded, so the result may be outdated")
 
 
 def put(
@@ -265,7 +267,7 @@ def put(
         bool, "--if-absent", "Fail if the key already has a value. Only for atomic tables."
     ] = False,
     ttl_seconds: Annotated[
-        float | None, "--ttl SECONDS", "Let the value expire after this many seconds."
+        TimeToLive | None, "--ttl SECONDS", "Let the value expire after this many seconds."
     ] = None,
     content_type: ContentType = "",
     r: R = None,
@@ -311,10 +313,10 @@ def put(
 def touch(
     record: RecordName,
     ttl_seconds: Annotated[
-        float | None,
+        TimeToLive | None,
         "--ttl SECONDS",
-        "The number of seconds from now after which the value expires. The default is the "
-        "table's time to live.",
+        "The number of seconds from now after which the value expires, or `forever`. The default "
+        "is the table's time to live.",
     ] = None,
     context: Annotated[
         str | None,
@@ -329,38 +331,19 @@ def touch(
 ) -> None:
     """Change the expiry time of a key's value, set or map.
 
-    Without --ttl, the value becomes permanent if the table has no default time to live. The command
-    reports it if the value had an expiry time.
+    --ttl is required if the table has no time to live. `--ttl forever` makes the value permanent.
 
     Exits with 3 if the key has no value.
     """
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         causal_context = None if context is None else context_from_text(context)
-        removed = _expiry_to_remove(client, record, write) if ttl_seconds is None else None
         stored = client.table(record.table).touch(
             key, ttl_seconds, context=causal_context, sort_key=sort_key, **write._asdict()
         )
         if stored is None:
             raise with_sort_keys_note(NotFound(f"{record} has no value"), client, record)
-        show_stored(record.key, stored, client.topology, removed)
-    if removed is not None:
-        out.note(
-            f"{record} was to expire at {removed:%Y-%m-%d %H:%M:%S} UTC, and is now permanent, "
-            "because the table has no default time to live. To let it expire, add --ttl SECONDS"
-        )
-
-
-def _expiry_to_remove(client: Client, record: RecordName, write: WriteOptions) -> datetime | None:
-    """Return the expiry time that a touch without a time to live would remove, if there is one."""
-    try:
-        if table_named(client, record.table).ttl_seconds:
-            return None
-        get = make_get(table_name(record.table), *record.keys, None, write.sloppy)
-        found: Found[bytes] = client.runtime.run(get)
-    except KvorumError:
-        return None  # The touch then reports its own error, or its partial read.
-    return found.expires_at
+        show_stored(record.key, stored, client.topology)
 
 
 def delete(
@@ -399,7 +382,8 @@ def delete(
 
     With --prefix or --stdin, each key is deleted with the records under all its sort keys. The
     command says how many keys it has found, and asks before it deletes them. --hex-key applies to
-    the prefixes and the lines too.
+    the prefixes and the lines too. If so few owners are available that keys or values may remain,
+    the exit code is 1, unless you pass --sloppy, --r or --w.
 
     --stdin also reads the output of `kvorum keys`, with or without --json. If a line is both an
     existing key and the escaped form of another existing key, nothing is deleted.
@@ -460,11 +444,15 @@ def _delete_record(
     else:
         alternative = "--context CONTEXT to delete without reading first"
         found = read_before_write(client, record, r, write, alternative)
-        # Without a read quorum, the value may be on an owner that has not responded.
-        if not found.values and not (r is None and _lacks_quorum(client, record.table, found)):
+        if _is_partial(found, r):
+            # The value may be on an owner that has not responded. Without a context, the node reads
+            # the key itself, and refuses the delete if it reaches no owner.
+            stored = table.delete(key, sort_key=sort_key, **write._asdict())
+            show_stored(record.key, stored, client.topology)
+            return
+        if not found.values:
             _warn_if_possibly_stale(found)
-            error = NotFound(f"{record} has no value to delete{fallback_caveat(found)}")
-            raise with_sort_keys_note(error, client, record)
+            raise with_sort_keys_note(NotFound(f"{record} has no value to delete"), client, record)
         causal_context = found.context
     try:
         stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
@@ -476,8 +464,9 @@ def _delete_record(
     show_stored(record.key, after_read(stored, found), client.topology)
 
 
-def _lacks_quorum(client: Client, table: str, found: Found) -> bool:
-    return found.may_miss_acknowledged and len(found.replicas) < table_named(client, table).r
+def _is_partial(found: Found, r: int | None) -> bool:
+    """Return whether a read had fewer up-to-date owners than the table or the user's ``r`` asks."""
+    return found.fallback_read or (r is None and found.may_miss_acknowledged)
 
 
 Elements = Annotated[
@@ -503,7 +492,7 @@ def add(
         "Fail if the result would be greater than this. Only for atomic tables.",
     ] = None,
     ttl_seconds: Annotated[
-        float | None,
+        TimeToLive | None,
         "--ttl SECONDS",
         "Let the whole set, map or number expire after this many seconds. Not for counters.",
     ] = None,
@@ -601,7 +590,7 @@ def remove_elements(
             missing = [text for text in texts if typed_bytes(text) not in names]
         else:
             change, missing = _set_removals(found, texts)
-        if _lacks_quorum(client, record.table, found):
+        if _is_partial(found, r):
             missing = []  # The elements may be on an owner that has not responded.
     options = put_options(write.w, write.durability, write.sloppy, None)
     stored = client.runtime.run(make_change(record.table, key, sort_key, change, options))
@@ -715,13 +704,8 @@ def check_exclusive_write_options(
         raise SettingsInvalid("--context and --blind cannot be combined")
 
 
-def show_stored(
-    key: str, stored: Stored, topology: Topology, removed_expiry: datetime | None = None
-) -> None:
-    document = stored_document(key, stored, topology)
-    if removed_expiry is not None:
-        document.removed_expiry = removed_expiry.isoformat()
-    out.json(document)
+def show_stored(key: str, stored: Stored, topology: Topology) -> None:
+    out.json(stored_document(key, stored, topology))
     if stored.partial_read:
         out.note(PARTIAL_READ_NOTE)
     out.line(f"ok: {acks_text(topology, stored.acks)}")

@@ -16,6 +16,7 @@ from kvorum.cli.framework.common_options import (
     Nodes,
     Prefix,
     R,
+    SloppyRead,
     TableName,
     connect_to,
     dynamodb_table,
@@ -77,6 +78,7 @@ def read_range(
     limit: Annotated[int | None, "--limit N", "Print at most N records.", {"min": 1}] = None,
     table: TableName = DEFAULT_TABLE,
     r: R = None,
+    sloppy: SloppyRead = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Print the records of a key in the order of their sort keys.
@@ -94,7 +96,13 @@ def read_range(
                 write(dynamodb_tables.item_line(item) if out.as_json else _item_line(items, item))
             return
         records = client.table(table).range(
-            typed_bytes(key), start=first, end=last, reverse=reverse, limit=limit, r=r
+            typed_bytes(key),
+            start=first,
+            end=last,
+            reverse=reverse,
+            limit=limit,
+            r=r,
+            sloppy=sloppy,
         )
         caveats = ReadCaveats(table)
         for record in records:

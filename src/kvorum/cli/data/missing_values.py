@@ -25,14 +25,9 @@ LOWEST_SORT_KEY: Final = b"\0"
 
 def no_value_error(record: RecordName, found: Found) -> NotFound:
     state = "was deleted or has expired" if found.deleted else "has no value"
-    return NotFound(f"{record} {state}{fallback_caveat(found)}")
-
-
-def fallback_caveat(found: Found) -> str:
-    """Return a warning for a "not found" result if an unreachable owner might have the key."""
-    if not found.fallback_read:
-        return ""
-    return " on the nodes that responded, but too few of the key's owners were reachable to be sure"
+    if found.fallback_read:
+        state += " on the nodes that responded, but too few owners were reachable to be sure"
+    return NotFound(f"{record} {state}")
 
 
 def with_sort_keys_note(error: NotFound, client: Client, record: RecordName) -> NotFound:

@@ -1,5 +1,6 @@
 """The command ``kvorum restore``."""
 
+import os
 import shlex
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -8,14 +9,16 @@ from typing import Annotated
 from kvorum.backup.continuous.timeline import RestorePoint
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.formats.data_file import BackupDamaged
-from kvorum.backup.formats.manifest import table_ids_named
+from kvorum.backup.formats.manifest import readable_manifests, table_ids_named
 from kvorum.backup.repository import PROBLEMS_MAX, Backup, now_in_utc
+from kvorum.backup.restoring.completeness import check_complete, shortfall_of
 from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.restoring.restore import Restore, Restored
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath
-from kvorum.backup.users import RestoredUsers, restore_users
+from kvorum.backup.users import Keys, RestoredUsers, restore_users
+from kvorum.cli.cluster.users import connection_url
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_output import (
     Source,
@@ -49,14 +52,20 @@ def restore(
     only_users: Annotated[
         bool,
         "--only-users",
-        "Restore only the users, with their permissions, rate limits and revoked access keys.",
+        "Restore only the users, with their permissions and rate limits.",
+    ] = False,
+    keep_keys: Annotated[
+        bool,
+        "--keep-keys",
+        "Make the users' saved access keys valid, instead of issuing new ones. A key that was "
+        "revoked after the newest backup then works again.",
     ] = False,
     key_file: KeyFile = None,
     incomplete: Annotated[
         bool,
         "--incomplete",
-        "Restore a time in a gap of a continuous backup, for example while a region was "
-        "unreachable. Writes may be missing, and transactions may be split.",
+        "Restore an incomplete backup, or a time in a gap of a continuous backup, for example "
+        "while a region was unreachable. Writes may be missing, and transactions may be split.",
     ] = False,
     ignore_expiry: Annotated[
         bool,
@@ -72,8 +81,12 @@ def restore(
     table only needs a name that is not in use. A table appears under its name only after all of its
     records have been written.
 
+    Restored users get new access keys, and the command prints their connection URLs. In a
+    Kubernetes pod, whose output is logged, it prints no keys.
+
     Without --at, the newest complete state is restored. If the backup has later writes, or if the
-    cluster had lost data by then, the command writes nothing and prints the choices.
+    cluster had lost data by then, the command writes nothing and prints the choices. So it does
+    for an incomplete backup, unless you pass --incomplete.
 
     If a restore is interrupted, run the same command again. It starts over, and does not create
     duplicate values.
@@ -82,21 +95,25 @@ def restore(
         raise SettingsInvalid(
             "--as requires --table, which selects the table to restore under the new name"
         )
+    if keep_keys and table:
+        raise SettingsInvalid("--keep-keys and --table cannot be combined: a table has no users")
+    keys = Keys.UNDISCLOSED if "KUBERNETES_SERVICE_HOST" in os.environ else Keys.NEW
+    keys = Keys.SAVED if keep_keys else keys
     source = open_location(location, key_file)
     options = {"--table": table, "--as": new_name, "--key-file": key_file}
     command = ["kvorum", "restore", location, *["--only-users"] * only_users]
-    command += ["--ignore-expiry"] * ignore_expiry
+    command += ["--ignore-expiry"] * ignore_expiry + ["--keep-keys"] * keep_keys
     command += [str(word) for option in options.items() if option[1] for word in option]
     if nodes != DEFAULT_NODES and "@" not in nodes:  # A URL can contain an access key.
         command += ["--nodes", nodes]
     if only_users:
         if table:
             raise SettingsInvalid("--only-users and --table cannot be combined")
-        with _offering_choices(command):
-            _restore_only_users(source, at, incomplete, nodes)
+        with _offering_choices(command, None):
+            _restore_only_users(source, at, incomplete, nodes, keys)
         return
     with (
-        _offering_choices(command),
+        _offering_choices(command, table),
         closing(_open_state(source, at, table, incomplete, ignore_expiry)) as opened,
         connect_to(nodes) as client,
         file_errors_as(source, CommandFailed),
@@ -119,7 +136,7 @@ def restore(
             restored = (
                 _restore_table(restorer, client, opened, table, new_name)
                 if table
-                else _restore_all(restorer, client, opened)
+                else _restore_all(restorer, client, opened, keys)
             )
         except KeyboardInterrupt:
             out.note(
@@ -127,11 +144,12 @@ def restore(
                 "restore does not create duplicate values"
             )
             raise
+        logins = _logins(client, restorer.users)
     out.json(
         {"backup": str(opened.path), "snapshot_at": opened.manifest.snapshot_at}
         | restored._asdict()
         | completeness(manifest)
-        | _users_document(restorer.users)
+        | _users_document(restorer.users, logins)
         | {
             "changed_quorums": {
                 name: {"before": old._asdict(), "after": new._asdict()}
@@ -139,9 +157,9 @@ def restore(
             }
         }
     )
-    verdict = verdict_of(manifest)
+    verdict = "incomplete" if restored.damaged else verdict_of(manifest)
     out.line(f"{verdict}: {records_text(restored.records)} in {', '.join(restored.tables)}")
-    _show_users(restorer.users)
+    _show_users(restorer.users, logins)
     for name, (old, new) in restorer.changed_quorums.items():
         reason = ", so that read and write quorums still overlap" if new.n > old.n else ""
         out.note(
@@ -161,7 +179,7 @@ def restore(
 
 
 @contextmanager
-def _offering_choices(command: list[str]) -> Iterator[None]:
+def _offering_choices(command: list[str], table: str | None) -> Iterator[None]:
     """If the operator has to choose a state, fail with the command for each choice."""
     try:
         yield
@@ -173,6 +191,9 @@ def _offering_choices(command: list[str]) -> Iterator[None]:
                 words += [] if state.manifest.is_complete else ["--incomplete"]
             else:
                 words = [state.name]
+                # A damaged manifest is reported if the operator chooses that backup.
+                for _, manifest in readable_manifests([state]):
+                    words += ["--incomplete"] if shortfall_of(manifest, table) else []
             lines += [f"  {description}:", f"    {shlex.join([*command, '--at', *words])}"]
         raise SettingsInvalid("\n".join(lines)) from None
 
@@ -181,14 +202,14 @@ def _show_sorting(records: int) -> None:
     out.progress(f"sorting: {records_text(records)} read")
 
 
-def _restore_all(restorer: Restore, client: Client, opened: BackupState) -> Restored:
+def _restore_all(restorer: Restore, client: Client, opened: BackupState, keys: Keys) -> Restored:
     if not TransactionTables.among(opened.manifest.tables).catalogs:
-        return restorer.run()
+        return restorer.run(keys=keys)
     # Imported here, so that other restores don't load the DynamoDB API and the server.
     from kvorum.cli.data.dynamodb_restore import TableRestore
 
     items = TableRestore(client, opened, out.count)
-    restored = restorer.run(items.run_all)
+    restored = restorer.run(items.run_all, keys)
     return restored._replace(expired=restored.expired + items.expired)
 
 
@@ -205,7 +226,7 @@ def _restore_table(
 
 
 def _restore_only_users(
-    source: BackupPath, at: BackupChoice | None, incomplete: bool, nodes: str
+    source: BackupPath, at: BackupChoice | None, incomplete: bool, nodes: str, keys: Keys
 ) -> None:
     with (
         closing(_open_state(source, at, None, incomplete)) as opened,
@@ -218,20 +239,34 @@ def _restore_only_users(
                 "has newer user data than the backup. Change users with `kvorum user`"
             )
         warn_if_incomplete(opened.path, opened.manifest)
-        users = restore_users(client, opened)
-    out.json({"backup": str(opened.path)} | completeness(opened.manifest) | _users_document(users))
+        users = restore_users(client, opened, keys)
+        logins = _logins(client, users)
+    out.json(
+        {"backup": str(opened.path)}
+        | completeness(opened.manifest)
+        | _users_document(users, logins)
+    )
     if not users.names:
         out.line("users restored: none")
-    _show_users(users)
+    _show_users(users, logins)
 
 
-def _users_document(users: RestoredUsers) -> dict[str, object]:
-    return {"users": users.names, "warnings": users.warnings}
+def _logins(client: Client, users: RestoredUsers) -> dict[str, str]:
+    """Return the connection URL of each user that has received a new access key."""
+    return {new.user.name: connection_url(client, new) for new in users.issued if new.user}
 
 
-def _show_users(users: RestoredUsers) -> None:
+def _users_document(users: RestoredUsers, logins: dict[str, str]) -> dict[str, object]:
+    return {"users": users.names, "logins": logins, "warnings": users.warnings}
+
+
+def _show_users(users: RestoredUsers, logins: dict[str, str]) -> None:
     if users.names:
         out.line(f"users restored: {', '.join(users.names)}")
+    if logins:
+        out.line("The old access keys do not work. New connection URLs, for KVORUM_NODES:")
+    for name, url in logins.items():
+        out.line(f"{name}: {url}")
     for warning in users.warnings:
         out.note(warning)
 
@@ -253,6 +288,8 @@ def _open_state(
             if note:
                 out.note(note)
         if not isinstance(chosen, RestorePoint):
+            if not incomplete:
+                check_complete(chosen, table)
             return BackupState(Backup(chosen), ignores_expiry=ignores_expiry)
         table_ids = table_ids_named(chosen.manifest.tables, table) if table else set()
         out.progress("reading the log")

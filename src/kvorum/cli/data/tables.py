@@ -76,7 +76,7 @@ def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
                 str(table.w),
                 table.resolution,
                 table.durability,
-                "yes" if table.sloppy else "no",
+                _sloppy_text(table),
                 str(table.ttl_seconds or ""),
                 f"conflict: id {table.table_id.hex()}" if table.conflict else "",
                 limits_text(table.limits),
@@ -201,3 +201,9 @@ def _show_one(table: TableDescription, topology: Topology) -> None:
     )
     if unreached:
         out.note(f"not yet applied on: {unreached}")
+
+
+def _sloppy_text(table: TableDescription) -> str:
+    if table.extra_options.get("sloppy_reads"):
+        return "also reads" if table.sloppy else "only reads"
+    return "yes" if table.sloppy else "no"

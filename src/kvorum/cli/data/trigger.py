@@ -153,7 +153,9 @@ def trigger(
         "Where a new trigger starts, in the terms of AWS Lambda. LATEST means --skip-existing.",
     ] = "TRIM_HORIZON",
     until_idle: Annotated[
-        bool, "--until-idle", "Exit when all pending changes have been handled."
+        bool,
+        "--until-idle",
+        "Exit when all pending changes have been handled. Fail if the cluster stays unavailable.",
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -185,7 +187,7 @@ def trigger(
         stop = threading.Event()
         client = stack.enter_context(connect_to(nodes))
         start = Start(anew, skip_existing or starting_position == "LATEST")
-        pacing, result = Pacing(client, stop), TriggerResult()
+        pacing, result = Pacing(client, stop, until_idle), TriggerResult()
         with stopping_on_signals(stop), printing_log(), suppress(Stopped):
             source = pacing.despite_outages(lambda: source_for(client, table, name, codec, start))
             runner = Runner(

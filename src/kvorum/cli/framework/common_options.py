@@ -95,6 +95,12 @@ Sloppy = Annotated[
     "Whether fallback nodes, which stand in for unreachable replicas, count toward the quorum. "
     "Defaults to the table's setting.",
 ]
+SloppyRead = Annotated[
+    bool | None,
+    "--sloppy/--strict",
+    "Whether to print a possibly outdated result instead of failing while too few owners are "
+    "available. Defaults to the table's setting sloppy_reads.",
+]
 
 
 class RecordName(NamedTuple):
@@ -163,9 +169,9 @@ def engine_name(text: str) -> None:
 EngineName = Annotated[
     str | None,
     "--engine NAME",
-    "The storage engine: lmdb, rocksdb, sqlite, bdb, mysql or memory. The memory engine loses "
-    "all data when the node stops. Defaults to the engine of the existing data, or else to lmdb "
-    "(sqlite if lmdb is not installed).",
+    "The storage engine: rocksdb, lmdb, sqlite, bdb, mysql or memory. The memory engine loses "
+    "all data when the node stops. Defaults to the engine of the existing data, or else to "
+    "rocksdb.",
     {"check": engine_name},
 ]
 Durability = Annotated[

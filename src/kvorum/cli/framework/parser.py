@@ -252,6 +252,9 @@ def _no_such_option(
             "table with `kvorum table create`, and copy the records to it, for example with "
             "`kvorum export` and `kvorum import`"
         )
+    if "complete" in name and "incomplete" not in name:
+        # The similar spelling would suggest the opposite of what the user wants.
+        options = [option for option in options if "incomplete" not in option]
     dash_hint = "" if all(parameter.options for parameter in parameters_of(command)) else _DASH_HINT
     return NoSuchOption(f"there is no option {name}{nearest(name, options) or dash_hint}")
 

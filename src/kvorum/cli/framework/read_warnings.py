@@ -17,12 +17,12 @@ PARTIAL_READ_NOTE: Final = (
 
 
 @contextmanager
-def printed_warnings() -> Iterator[None]:
-    """Print the block's warnings to standard error when it ends, even with ``--json``."""
+def printed_warnings() -> Iterator[list[warnings.WarningMessage]]:
+    """Collect the block's warnings, and print them to standard error, even with ``--json``."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", IncompleteReadWarning)
         try:
-            yield
+            yield caught
         finally:
             for warning in caught:
                 out.clear_progress()

@@ -144,6 +144,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             {"get": "kvorum.cli.data.trace:trace_get", "put": "kvorum.cli.data.trace:trace_put"},
             "Trace one request through the cluster",
         ),
+        "dynamodb move": Command(
+            "kvorum.cli.move.command:move",
+            "Move live DynamoDB tables between AWS, kvorum or any other endpoints.",
+        ),
         "dynamodb compare": Command(
             "kvorum.cli.compare.command:compare",
             "Compare two DynamoDB tables, in AWS, in kvorum or at any other endpoint.",
@@ -234,7 +238,6 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "node": "kvorum.cli.cluster.certificates:node",
                 "balancer": "kvorum.cli.cluster.certificates:balancer",
                 "ca": "kvorum.cli.cluster.certificates:ca",
-                "key": "kvorum.cli.cluster.certificates:key",
                 "rotate": "kvorum.cli.cluster.certificates:rotate",
                 "require-proof": "kvorum.cli.cluster.certificates:require_proof",
             },
@@ -296,10 +299,6 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.node.offline_commands:migrate_engine",
             "Move the data of a stopped node to another storage engine.",
             needs_posix=True,
-        ),
-        "convert-layout": Command(
-            "kvorum.cli.cluster.convert_layout:convert_layout",
-            "Change the order in which nodes store their records, one machine at a time.",
         ),
         "aside": Group(
             {

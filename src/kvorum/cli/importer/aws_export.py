@@ -39,14 +39,27 @@ class _Summary(msgspec.Struct, rename="camel"):
     export_to_time: Time | None = None
 
 
+class UnusableExport(SettingsInvalid):
+    """An export that cannot be applied. ``cause`` continues the sentence "The export ..."."""
+
+    def __init__(self, folder: Path, cause: str, advice: str = "") -> None:
+        super().__init__(f"nothing was imported, because the export in {folder} {cause}{advice}")
+        self.folder = folder
+        self.cause = cause
+
+
 class AwsExport:
-    """The folder of one export. Its methods raise ``SettingsInvalid``."""
+    """The folder of one export. Its methods raise ``UnusableExport``."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.is_incremental = False
         if not (folder / MANIFEST).exists():
-            raise self._incomplete(f"{MANIFEST} is missing")
+            raise UnusableExport(
+                folder,
+                f"has no {MANIFEST}, so it has failed in AWS, is still running, or was not "
+                "downloaded completely",
+            )
         self.summary = _Summary()
         file = folder / MANIFEST
         try:
@@ -116,9 +129,10 @@ class AwsExport:
             )
         return count
 
-    def _incomplete(self, cause: str) -> SettingsInvalid:
+    def _incomplete(self, cause: str) -> UnusableExport:
         advice = ". To import its data files without this check, move them to a folder of their own"
-        return SettingsInvalid(
-            f"the export in {self.folder} is incomplete or damaged, so nothing was imported: "
-            f"{cause}. Download the export again{'' if self.is_incremental else advice}"
+        return UnusableExport(
+            self.folder,
+            f"is incomplete or damaged: {cause}. Download the export again",
+            "" if self.is_incremental else advice,
         )

@@ -14,7 +14,7 @@ from itertools import islice
 from shlex import quote
 from typing import Annotated, BinaryIO, Final
 
-from kvorum.api.admin.json_views import text_document
+from kvorum.api.admin.json_views import counted, text_document
 from kvorum.base.file_errors import using
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.framework.common_options import (
@@ -27,7 +27,7 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.output import out, records_text
 from kvorum.cli.importer.aws_export import AwsExport
 from kvorum.cli.importer.csv_records import Escape
-from kvorum.cli.importer.data_warnings import DataWarnings
+from kvorum.cli.importer.data_warnings import DataWarning, DataWarnings
 from kvorum.cli.importer.dynamodb_items import (
     ChangeReader,
     ItemReader,
@@ -35,7 +35,7 @@ from kvorum.cli.importer.dynamodb_items import (
     check_columns,
     read_types,
 )
-from kvorum.cli.importer.export_chain import ExportChain
+from kvorum.cli.importer.export_chain import ExportChain, LeftOut
 from kvorum.cli.importer.files import data_files, exports_in
 from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import BadRow, lines_of
@@ -113,9 +113,17 @@ def import_records(
     encoding: Encoding = "",
     escape: QuoteEscape = None,
     from_start: Annotated[
-        bool, "--from-start", "Start over instead of resuming an interrupted import."
+        bool,
+        "--from-start",
+        "Start over instead of resuming an interrupted import, or continuing a chain of exports.",
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
+    incomplete: Annotated[
+        bool,
+        "--incomplete",
+        "Accept that a scan lacks its last page, or that etcd keys with a lease or some columns "
+        "are left out.",
+    ] = False,
 ) -> None:
     """Import JSON, CSV or a DynamoDB export, replacing the existing values of the same keys.
 
@@ -126,18 +134,20 @@ def import_records(
     A DynamoDB table (--table dynamodb.NAME) needs no --key. It accepts DynamoDB JSON, such as the
     folder of an export to S3, and also plain JSON or CSV. Given a full export and the incremental
     exports that follow it, the command applies those that the table lacks, including their deletes.
+    It names the exports that do not fit this chain, and exits with 0 only if none of them is newer.
 
     It is safe to import a file again. If several rows have the same key, the last row wins. If some
     rows cannot be written, the command lists them with the reason, writes all other rows, and exits
-    with 1.
+    with 1. The exit code is also 1 if the last page of a scan is missing, or if the command leaves
+    out data such as etcd keys with a lease, unless you pass --incomplete.
 
     If the cluster temporarily rejects writes, the command retries for up to ten minutes. After an
     interruption, run the same command again to resume. It starts over if the file has changed.
     """
     gc.set_threshold(GC_THRESHOLD)
     names = [file, *(more_files or ())]
-    exports = exports_in(names) if table.startswith(PREFIX) else []
-    is_incremental = any(export.is_incremental for export in exports)
+    exports, unreadable = exports_in(names) if table.startswith(PREFIX) else ([], [])
+    is_incremental = bool(unreadable) or any(export.is_incremental for export in exports)
     files = [] if is_incremental else data_files(names)
     # Reject invalid options before connecting. For a DynamoDB table they are checked later, because
     # their meaning depends on the table's definition.
@@ -163,12 +173,12 @@ def import_records(
         if items and chain and (is_incremental or chain.has_begun):
             changes = _ItemTarget(client, items, columns, escape, ChangeReader)
             with using(file):
-                pending = chain.pending(exports)
+                pending, run.left_out = chain.plan(exports, unreadable, from_start)
             run.apply(chain, pending, target, changes)
         else:
             run.load(files, target)
     _suggest_numbers(run.imports, columns.numbers)
-    _report(run.imports, names, run.until)
+    _report(run, names, incomplete)
 
 
 class _RecordTarget:
@@ -278,6 +288,7 @@ class _Run:
     imports: list[_FileImport] = field(default_factory=list)
     # After incremental exports, the time up to which the table has all changes.
     until: str | None = None
+    left_out: list[LeftOut] = field(default_factory=list)
 
     def load(self, files: list[str], target: _Target) -> None:
         first = len(self.imports)
@@ -334,12 +345,7 @@ def _print_warnings(name: str, warnings: DataWarnings, has_refused_rows: bool) -
     """Print the warnings about one file."""
     all_warnings = warnings.all()
     for warning in all_warnings:
-        others = (
-            (f" (and similarly in {warning.rows - 1:,} more row{'' if warning.rows == 2 else 's'})")
-            if warning.rows > 1
-            else ""
-        )
-        out.note(f"{name}, line {warning.line}: {warning.text}{others}")
+        out.note(_warning_text(name, warning))
     if all_warnings:
         written = (
             "These rows were imported unchanged, except for those that are listed as rejected below"
@@ -371,21 +377,53 @@ def _suggest_numbers(imports: list[_FileImport], given: tuple[str, ...]) -> None
         )
 
 
-def _report(imports: list[_FileImport], named: Container[str], until: str | None) -> None:
-    """Print the outcome of all files. Raises ``CommandFailed`` if any row was rejected.
+def _omissions(imports: list[_FileImport]) -> list[tuple[_FileImport, DataWarning]]:
+    """Return the data that the import lacks although the user has not chosen to leave it out."""
+    omissions = [(one, each) for one in imports for each in one.warnings.omissions.values()]
+    # The pages of a scan can be in several files, in any order. Only the last names no further one.
+    if not any(one.warnings.has_last_page for one in imports):
+        omissions += [(one, scan) for one in imports if (scan := one.warnings.unfinished_scan)][-1:]
+    return omissions
 
-    ``named`` has the paths that the user gave. After incremental exports, ``until`` is the time
-    up to which the table has all changes.
+
+def _warning_text(name: str, warning: DataWarning) -> str:
+    others = f" (and similarly in {counted(warning.rows - 1, 'more row')})"
+    return f"{name}, line {warning.line}: {warning.text}{others if warning.rows > 1 else ''}"
+
+
+def _report_exports(run: _Run, deleted: int) -> dict[str, object]:
+    """Name the exports that were left out, and return the JSON members about a chain."""
+    if run.until is None:
+        return {}
+    for error, _ in run.left_out:
+        out.note(f"left out: the export in {error.folder} {error.cause}")
+    left_out = [
+        {"folder": text_document(str(error.folder)), "cause": error.cause, "newer": is_newer}
+        for error, is_newer in run.left_out
+    ]
+    return {"deleted": deleted, "imported_until": run.until or None, "exports_left_out": left_out}
+
+
+def _report(run: _Run, named: Container[str], allow_incomplete: bool) -> None:
+    """Print the outcome of all files. Raises ``CommandFailed`` if anything was not imported.
+
+    ``named`` has the paths that the user gave.
     """
+    imports, until = run.imports, run.until
+    newer = [str(one.error.folder) for one in run.left_out if one.is_newer]
     has_rows = until is not None or any(one.progress.rows for one in imports)
     total = ImportProgress()
     left_out: Counter[str] = Counter()
     problems: list[dict[str, object]] = []
     warnings: list[dict[str, object]] = []
     refusals: list[str] = []
+    omissions = _omissions(imports)
     for file_import in imports:
         done = file_import.progress
         _print_warnings(file_import.name, file_import.warnings, done.failed > 0)
+        omitted = [omission for one, omission in omissions if one is file_import]
+        for omission in omitted:
+            out.note(_warning_text(file_import.name, omission))
         total.rows += done.rows
         total.written += done.written
         total.deleted += done.deleted
@@ -396,10 +434,10 @@ def _report(imports: list[_FileImport], named: Container[str], until: str | None
         problems += [{**where, "line": line, "cause": cause} for line, cause in done.problems]
         warnings += [
             {**where, "line": warning.line, "cause": warning.text, "rows": warning.rows}
-            for warning in file_import.warnings.all()
+            for warning in (*file_import.warnings.all(), *omitted)
         ]
         # Some files in the folder of a DynamoDB export are normally empty.
-        if not done.rows and (file_import.file in named or not has_rows):
+        if not (done.rows or omitted) and (file_import.file in named or not has_rows):
             out.note(f"{file_import.name} contains no records")
             warnings.append(
                 {**where, "line": 1, "cause": "the file contains no records", "rows": 0}
@@ -407,11 +445,10 @@ def _report(imports: list[_FileImport], named: Container[str], until: str | None
         refusals += [f"{file_import.name}, line {line}: {cause}" for line, cause in done.problems]
     for refusal in refusals[1:PROBLEMS_SHOWN]:
         out.note(refusal)
-    # The pages of a scan can be in several files. Only the last page names no further one.
-    is_partial = bool(imports) and all(one.warnings.has("partial") for one in imports)
+    is_partial = bool(omissions or newer)
     out.json(
         {
-            "outcome": "failed" if total.failed else "ok",
+            "outcome": "failed" if total.failed else "partial" if is_partial else "ok",
             "partial": is_partial,
             "written": total.written,
             "replaced": total.replaced,
@@ -421,7 +458,7 @@ def _report(imports: list[_FileImport], named: Container[str], until: str | None
             "left_out": left_out,
             "doubts": warnings,
         }
-        | ({} if until is None else {"deleted": total.deleted, "imported_until": until or None})
+        | _report_exports(run, total.deleted)
     )
     verdict = "" if total.failed else "partial: " if is_partial else "ok: "
     parts = [f"{verdict}{records_text(total.written)} written"]
@@ -440,6 +477,16 @@ def _report(imports: list[_FileImport], named: Container[str], until: str | None
     if total.failed:
         count = f" (and {total.failed - 1:,} more)" if total.failed > 1 else ""
         raise CommandFailed(f"{refusals[0]}{count}")
+    if newer:
+        raise CommandFailed(
+            f"the table may lack the later changes in {', '.join(newer)}. Add the exports that "
+            "continue the chain, or remove these folders, both here and in the bucket"
+        )
+    if is_partial and not allow_incomplete:
+        raise CommandFailed(
+            "some data was not imported, but all other records were written. To accept a partial "
+            "import, pass --incomplete"
+        )
 
 
 def _open_input(file: str) -> BinaryIO:

@@ -8,7 +8,7 @@ with a warning.
 
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import date, timedelta
 from typing import Final
 from unicodedata import is_normalized
@@ -85,6 +85,11 @@ class DataWarnings:
     def __init__(self) -> None:
         # For each field that was not imported, the number of affected rows.
         self.left_out: Counter[str] = Counter()
+        # The data that was left out without the user's choice, by kind.
+        self.omissions: dict[str, DataWarning] = {}
+        # Set if the file's last response says that more follow. Another file may have them.
+        self.unfinished_scan: DataWarning | None = None
+        self.has_last_page = False  # Whether the file ends with the last response of a scan.
         # For each column that was stored as strings: whether ``--numbers`` could convert all cells.
         # A column is missing until it has had a cell with a value.
         self._is_numeric: dict[str, bool] = {}
@@ -100,6 +105,37 @@ class DataWarnings:
         else:
             warning.rows += rows
 
+    def _omit(self, kind: str, line: int, text: str) -> None:
+        self.omissions.setdefault(kind, DataWarning(line, text, 0)).rows += 1
+
+    def skip_leased_key(self, line: int, key: object) -> None:
+        name = key.decode(errors="replace") if isinstance(key, bytes) else key
+        self._omit(
+            "lease",
+            line,
+            f"the key {name!r} was not imported, because it has an etcd lease, whose remaining "
+            "time is not in the file. To import such keys without their leases, use: jq "
+            "'del(.kvs[].lease)' FILE | kvorum import -",
+        )
+
+    def skip_fields(self, line: int, names: Collection[str], is_chosen: bool) -> None:
+        """Count the fields beside the value. ``is_chosen`` says that the user has given --value."""
+        self.left_out.update(names)
+        if not is_chosen:
+            text = f"the field {next(iter(names))!r} was not imported. Add --key to store it"
+            self._omit("field", line, text)
+
+    def skip_unnamed_cell(self, line: int, cell: object) -> None:
+        """Count a cell of the unnamed column, in which pandas and R write row numbers."""
+        self.left_out[""] += 1
+        if not (isinstance(cell, str) and cell.strip().isdecimal()):
+            text = "the unnamed column was not imported, but is not a row number. Give it a name"
+            self._omit("unnamed", line, text)
+
+    def on_unfinished_scan(self, line: int, field: str) -> None:
+        text = f"the last response has {field}, so the input contains only part of the records"
+        self.unfinished_scan = DataWarning(line, f"{text}. Import all pages with one command")
+
     def check_string(self, column: str, cell: str) -> None:
         """Note a cell that is stored as a string, in a column that ``--numbers`` could name."""
         if self._is_numeric.get(column, True) and (text := cell.strip()) not in MISSING_NUMBERS:
@@ -110,9 +146,6 @@ class DataWarnings:
     def numbers(self) -> list[str]:
         """The columns that were stored as strings, although all their values are numbers."""
         return [column for column, is_numeric in self._is_numeric.items() if is_numeric]
-
-    def has(self, kind: str) -> bool:
-        return kind in self._by_kind
 
     def check_key(self, line: int, key: bytes) -> None:
         if key.isascii():

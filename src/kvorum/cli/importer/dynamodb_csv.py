@@ -50,8 +50,8 @@ def read_items(
             yield record
             continue
         line, cells = record
-        if cells.pop("", None):  # pandas and R write row numbers in an unnamed column.
-            warnings.left_out[""] += 1
+        if unnamed := cells.pop("", None):
+            warnings.skip_unnamed_cell(line, unnamed)
         item: Cells = {}
         for column, cell in cells.items():
             if not cell:

@@ -89,6 +89,13 @@ def read_types(client: Client, table: ItemTable) -> TableTypes:
     )
 
 
+class ConvertedRow(Row):
+    """An item from CSV or plain JSON. If it does not fit an index, that is a mistake in the file.
+
+    An item in DynamoDB JSON is accepted anyway, because it may be older than the index.
+    """
+
+
 class ItemReader:
     """Reads DynamoDB JSON, plain JSON or CSV as the items of one table."""
 
@@ -159,7 +166,8 @@ class ItemReader:
             # The key attributes show whether this is DynamoDB JSON or plain JSON. In DynamoDB JSON,
             # every attribute is an object such as {"S": "a"}, whereas a key in plain JSON is never
             # an object.
-            if not all(_has_type(fields[name]) for name in self._key_types):
+            is_typed_item = all(_has_type(fields[name]) for name in self._key_types)
+            if not is_typed_item:
                 item = {
                     name: value
                     for name, field in fields.items()
@@ -167,7 +175,10 @@ class ItemReader:
                 }
             key = {name: _key_value(encode(item[name])) for name in self._key_types}
             self._warn_about(line, key, item)
-            return Row(line, *self._schema.key_in(key), [RowValue(encode(item), "", 0)])
+            if is_typed_item:
+                self._note_unindexed(line, item)
+            kind = Row if is_typed_item else ConvertedRow
+            return kind(line, *self._schema.key_in(key), [RowValue(encode(item), "", 0)])
         except Failure as failure:
             return BadRow(line, failure.message)
         except UnicodeEncodeError:
@@ -185,6 +196,18 @@ class ItemReader:
                 f"{json.decode()[:60]} instead of a recent or future time in seconds since 1970"
             )
             self._warnings.note("expiry", line, text)
+
+    def _note_unindexed(self, line: int, item: dict[str, Any]) -> None:
+        for name, kind in self._types.keys.items():
+            if name in item and name not in self._key_types:
+                json = encode(item[name])
+                match msgspec.json.decode(json):
+                    case dict(value) if not value.get(kind):
+                        text = (
+                            f"the item is left out of the indexes on {name!r}, because that "
+                            f"attribute is {json.decode()[:60]} instead of a non-empty {kind}"
+                        )
+                        self._warnings.note(f"unindexed {name}", line, text)
 
     def _attribute(
         self, name: str, field: str | bytes | Raw | dict[str, Any]
@@ -308,7 +331,11 @@ class ItemWriter(RowWriter):
             deletions = [row for row in latest.values() if isinstance(row, Deletion)]
             for row, error in self._delete(deletions) if deletions else ():
                 refused[row.key, row.sort_key] = row, error
-            batches = list(_batches(row for row in latest.values() if type(row) is Row))
+            batches = [
+                batch
+                for kind in (Row, ConvertedRow)
+                for batch in _batches(row for row in latest.values() if type(row) is kind)
+            ]
             requests = [self._batch_request(batch) for batch in batches]
             responses = self._client.runtime.run_many(requests, True, BATCHES_IN_FLIGHT)
             for batch, response in zip(batches, responses, strict=True):
@@ -339,7 +366,8 @@ class ItemWriter(RowWriter):
 
     def _batch_request(self, batch: list[Row]) -> DynamoRequest:
         items = [Raw(row.values[0].data) for row in batch]
-        return DynamoRequest("LoadItems", self._request | {"Items": items}, new_call_id())
+        members = {"Items": items, "AllowsUnindexed": type(batch[0]) is Row}
+        return DynamoRequest("LoadItems", self._request | members, new_call_id())
 
     def _outcomes(self, response: Any, count: int) -> list[KvorumError | None]:
         """Return None or an error for each item of a batch."""

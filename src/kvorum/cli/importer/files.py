@@ -5,7 +5,7 @@ from typing import Final
 
 from kvorum.base.file_errors import using
 from kvorum.cli.framework.output import out
-from kvorum.cli.importer.aws_export import MANIFEST, MARKERS, AwsExport
+from kvorum.cli.importer.aws_export import MANIFEST, MARKERS, AwsExport, UnusableExport
 from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import listed
 from kvorum.errors import SettingsInvalid
@@ -13,16 +13,31 @@ from kvorum.errors import SettingsInvalid
 SUFFIXES: Final = (".json", ".jsonl", ".ndjson", ".csv", ".ion")
 
 
-def exports_in(names: list[str]) -> list[AwsExport]:
-    """Return the exports in the named folders, or none if anything else is named too."""
-    found: dict[Path, list[AwsExport]] = {}
+def exports_in(names: list[str]) -> tuple[list[AwsExport], list[UnusableExport]]:
+    """Return the exports in the named folders, and separately those without valid manifests.
+
+    Both lists are empty if anything else is named too.
+    """
+    found: dict[Path, list[Path]] = {}
     for name in names:
         with using(name):
-            found[Path(name)] = [*map(AwsExport, _export_folders(Path(name)))]
-    exports = [export for inside in found.values() for export in inside]
+            found[Path(name)] = _export_folders(Path(name))
+    folders = [folder for inside in found.values() for folder in inside]
     # A pattern such as AWSDynamoDB/* also names the data folder of incremental exports.
-    shared = {export.folder.parent / "data" for export in exports}
-    return exports if all(inside or path in shared for path, inside in found.items()) else []
+    shared = {folder.parent / "data" for folder in folders}
+    if not all(inside or path in shared for path, inside in found.items()):
+        return [], []
+    exports: list[AwsExport] = []
+    unreadable: list[UnusableExport] = []
+    for folder in folders:
+        with using(folder):
+            try:
+                exports.append(AwsExport(folder))
+            except UnusableExport as error:
+                unreadable.append(error)
+    if unreadable and not exports:
+        raise unreadable[0]
+    return exports, unreadable
 
 
 def _export_folders(folder: Path) -> list[Path]:

@@ -28,9 +28,20 @@ INCREMENTAL_EXPORT: Final = (
     "an incremental export can be imported only into a DynamoDB table, by naming the folder with "
     "its manifests"
 )
+# The field with the records of a response, and the field that says that more records follow.
+_CONTINUATIONS: Final = (
+    ("Items", "LastEvaluatedKey"),
+    ("Items", "NextToken"),
+    ("Responses", "UnprocessedKeys"),
+    ("kvs", "more"),
+)
 _PUTS: Final = re.compile(rb'\[\s*\{\s*"PutRequest"')
 _object: Final = Decoder(dict[str, Raw]).decode
 _list: Final = Decoder(list[Raw]).decode
+
+
+class LeasedKey(dict[str, Field]):
+    """The fields of an etcd key that has a lease, whose remaining time is not in the export."""
 
 
 def records_in(fields: Fields) -> Iterable[Fields]:
@@ -73,14 +84,14 @@ def without_request_wrapper(fields: Fields) -> Fields:
     return {**tables}
 
 
+def is_page(fields: Fields) -> bool:
+    """Return whether a document is a response of DynamoDB or etcd that others may continue."""
+    return any(records in fields for records, _ in _CONTINUATIONS)
+
+
 def continuation_field(fields: Fields) -> str | None:
     """Return the field by which a response of DynamoDB or etcd says that more records follow."""
-    for records, name in (
-        ("Items", "LastEvaluatedKey"),
-        ("Items", "NextToken"),
-        ("Responses", "UnprocessedKeys"),
-        ("kvs", "more"),
-    ):
+    for records, name in _CONTINUATIONS:
         if records in fields and name in fields and decode(fields[name]):
             return name
     return None
@@ -166,7 +177,10 @@ def _plain(field: Raw) -> Any:
 
 def _from_etcd(pair: dict[str, Raw]) -> Fields:
     value = pair.get("value")  # etcd omits empty values.
-    return {
+    fields: Fields = {
         "key": decode(pair["key"], type=bytes),
         "value": decode(value, type=bytes) if value is not None else b"",
     }
+    # etcd's HTTP gateway writes the id of a lease as a string.
+    has_lease = "lease" in pair and decode(pair["lease"]) not in (0, "0", None)
+    return LeasedKey(fields) if has_lease else fields

@@ -17,7 +17,13 @@ from msgspec.json import Decoder
 
 from kvorum.cli.importer.csv_records import CsvRecords, Escape, Records
 from kvorum.cli.importer.data_warnings import DataWarnings
-from kvorum.cli.importer.foreign_formats import Fields, continuation_field, records_in
+from kvorum.cli.importer.foreign_formats import (
+    Fields,
+    LeasedKey,
+    continuation_field,
+    is_page,
+    records_in,
+)
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 NOT_UTF8: Final = (
@@ -162,14 +168,18 @@ def read_documents(
         try:
             document = {**_decode(text)}
             for fields in unwrap(document):
-                yield line, fields
+                if isinstance(fields, LeasedKey):
+                    warnings.skip_leased_key(line, fields["key"])
+                else:
+                    yield line, fields
         except UnicodeEncodeError:
             yield BadRow(line, NOT_UTF8)
         except (DecodeError, ValueError, RecursionError) as error:
             yield BadRow(line, f"{error}{_parse_advice(text)}")
     if field := continuation_field(document):
-        text = f"the last response has {field}, so this file contains only part of the records"
-        warnings.note("partial", line, f"{text}. Import the remaining pages too")
+        warnings.on_unfinished_scan(line, field)
+    elif is_page(document):
+        warnings.has_last_page = True
 
 
 def _parse_advice(text: str) -> str:

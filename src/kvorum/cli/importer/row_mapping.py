@@ -10,7 +10,7 @@ import msgspec
 from msgspec import DecodeError, Raw
 from msgspec.json import decode, encode, format
 
-from kvorum.cli.data.export import CELLS, NEVER, FormatName, cell_bytes, without_quote
+from kvorum.cli.data.export import CELLS, CONTENT_TYPE, NEVER, FormatName, cell_bytes, without_quote
 from kvorum.cli.data.exported_elements import Element, imported_elements
 from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import MISSING_NUMBERS, PLAIN_NUMBER, DataWarnings
@@ -253,6 +253,8 @@ def _decoded(cells: dict[str, str], columns: Columns) -> Fields:
                     fields[name] = cell_bytes(part, cell, encoding)
                 elif cell[:1] == "'":
                     fields[name] = without_quote(cell)
+    if CONTENT_TYPE in encoding.split() and CONTENT_TYPE in cells:
+        fields[CONTENT_TYPE] = cell_bytes(CONTENT_TYPE, cells[CONTENT_TYPE], encoding).decode()
     return fields
 
 
@@ -281,14 +283,14 @@ def _row(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) ->
         return Row(line, key, sort_key_bytes, *_elements(kind, fields, columns))
     if lacks_value and isinstance(fields.get("siblings"), Raw):
         siblings = decode(fields.pop("siblings"), type=list[dict[str, Raw]])
-        values = [_value({**sibling}, columns, warnings) for sibling in siblings]
+        values = [_value(line, {**sibling}, columns, warnings) for sibling in siblings]
         if fields or not values:
             raise ValueError(
                 "the field 'siblings' must list at least one value, and the only other fields "
                 "allowed in its row are 'key' and 'sort_key'"
             )
     else:
-        values = [_value(fields, columns, warnings)]
+        values = [_value(line, fields, columns, warnings)]
     warnings.check_key(line, key)
     return Row(line, key, sort_key_bytes, values)
 
@@ -313,12 +315,12 @@ def _content_type(fields: Fields, columns: Columns) -> str:
     return _bytes("content_type", field).decode() if field else ""
 
 
-def _value(fields: Fields, columns: Columns, warnings: DataWarnings) -> RowValue:
+def _value(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) -> RowValue:
     """Build a value from the fields, and record which fields are not imported."""
     content_type = _content_type(fields, columns)
     expiry = _expiry(fields, columns)
-    if fields.pop("", None):  # pandas and R write row numbers in an unnamed column.
-        warnings.left_out[""] += 1
+    if unnamed := fields.pop("", None):
+        warnings.skip_unnamed_cell(line, unnamed)
     if columns.value is None:
         for name in columns.numbers:
             if name in fields:
@@ -335,7 +337,7 @@ def _value(fields: Fields, columns: Columns, warnings: DataWarnings) -> RowValue
     if fields:
         if not columns.chosen:
             raise ValueError(_unknown_fields_message(fields))
-        warnings.left_out.update(fields.keys())
+        warnings.skip_fields(line, fields.keys(), columns.value in columns.chosen)
     if isinstance(value, Raw) and not _is_text(value, not columns.chosen):
         return RowValue(format(bytes(value), indent=-1), content_type or JSON_TYPE, expiry)
     return RowValue(_bytes(columns.value, value), content_type, expiry)

@@ -27,6 +27,7 @@ from kvorum.errors import (
     BadRequest,
     CommandFailed,
     KvorumError,
+    QuorumNotMet,
     TooLarge,
     TooManySiblings,
     UnknownTable,
@@ -265,6 +266,8 @@ class RowWriter:
 
         The client does not resend it, because it could undo a later change by another client.
         """
+        if current.fallback_read:
+            return [QuorumNotMet("too few owners are available to tell which elements to remove")]
         (value,) = row.values
         kept = {element.identity for element in row.elements or ()}
         others = [element for element in elements_in(current) if element.identity not in kept]
@@ -292,11 +295,12 @@ class RowWriter:
         return make_change(self._table, row.key, row.sort_key, change, PutOptions())
 
     def _get(self, row: Row) -> Request[Any] | KvorumError:
+        # A counter is set by adding the difference, which an outdated total would make wrong.
+        sloppy = False if self._has_counters else None
         try:
-            get = make_get(self._table, row.key, row.sort_key, None, None)
+            get = make_get(self._table, row.key, row.sort_key, None, sloppy)
         except KvorumError as error:
             return error
-        # A counter is set by adding the difference, which an outdated total would make wrong.
         return get if self._has_counters else get.before_write(0)
 
     def _put(self, row: Row, value: RowValue, context: bytes | None) -> Request[Any] | KvorumError:

@@ -16,6 +16,7 @@ from kvorum.base.file_errors import using
 from kvorum.base.overrides import override
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
+from kvorum.cli.local.substitute_engine import note_substitute_engine
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.serve import ParentDescriptor, ReadyDescriptor, report_ready
 from kvorum.cli.node.settings import SettingsFile, read_address, read_config
@@ -35,7 +36,7 @@ from kvorum.model.key_hashing import REPEATABLE_HASH_KEY
 from kvorum.model.quorum import Durability
 from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data
-from kvorum.server.disk.engine_registry import VOLATILE
+from kvorum.server.disk.engine_registry import VOLATILE, development_engine
 from kvorum.server.process import NodeOptions, RunningNode, Service, run_node
 from kvorum.server.signals import Signals
 
@@ -128,7 +129,8 @@ def dynamodb(
     not loaded again.
 
     The arguments of DynamoDB Local, such as -inMemory, -sharedDb, -dbPath, -port and -cors, are
-    accepted too.
+    accepted too. As in DynamoDB Local, the tables are then stored unless you pass -inMemory: in
+    the directory of -dbPath, or else in ./kvorum-dynamodb.
 
     To start nodes only for the duration of a test command, use kvorum dynamodb run or kvorum
     dynamodb check.
@@ -167,17 +169,22 @@ def dynamodb(
     with Signals(has_parent=parent_fd >= 0) as signals:
         settings = read_config(config)
         topology = _topology(data, port, settings.engine)
+        is_new = data is None or not has_data(data / NODE)
+        engine = VOLATILE if data is None else settings.engine
+        if is_new and not engine:
+            engine = development_engine()
+            note_substitute_engine()
         options = NodeOptions(
             name=NODE,
             data=None if data is None else data / NODE,
-            engine=VOLATILE if data is None else "",
+            engine=engine,
             config=settings,
             services=services,
             allow_insecure_network=allow_insecure_network,
-            founding=data is None or not has_data(data / NODE),
+            founding=is_new,
             parent_fd=parent_fd,
             on_ready=partial(report_ready, ready_fd),
-            extensions=[add_native_port],
+            extensions=[partial(add_native_port, as_emulator=True)],
         )
         exit_code = run_node(options, topology, signals)
     if loader is not None and loader.error is not None:

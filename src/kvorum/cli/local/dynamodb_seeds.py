@@ -192,7 +192,10 @@ def _load(client: Client, seed: Seed, nodes: str) -> None:
         _import_inline_items(seed, nodes)
     if seed.items:
         first, *more = map(str, seed.items)
-        import_records(first, more, table=PREFIX + name, from_start=True, nodes=nodes)
+        # Test data is often the first page of a scan.
+        import_records(
+            first, more, table=PREFIX + name, from_start=True, nodes=nodes, incomplete=True
+        )
     call("UntagResource", {"ResourceArn": arn, "TagKeys": [LOADING_TAG]}, writes=True)
 
 

@@ -1,6 +1,7 @@
 """``kvorum dynamodb run`` and ``kvorum dynamodb check``, which run a test command on nodes."""
 
 import os
+import shlex
 from collections.abc import Callable
 from contextlib import closing, redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -17,7 +18,10 @@ from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.testing.check.report import finding_lines, mistake_lines, title_of
 from kvorum.testing.check.table_mistakes import by_error
 from kvorum.testing.command import verdicts
+from kvorum.testing.command.changed_responses import changed_response_lines, changed_responses
 from kvorum.testing.command.gateway import Gateway
+from kvorum.testing.command.lenient_tables import LenientTables
+from kvorum.testing.command.missed_calls import missed_call_lines, read_missed_calls
 from kvorum.testing.command.probes import Probes
 from kvorum.testing.command.process import SHARED_DYNALITE, Settings, run_command
 from kvorum.testing.command.worker_nodes import NO_WORKER, WorkerNodes
@@ -35,7 +39,7 @@ NO_PRELOAD: Final = (
     "A JavaScript SDK called without kvorum's preload, so its workers shared one node, its calls "
     "have no lines, and clients with another endpoint were not redirected. If a script sets "
     'NODE_OPTIONS, keep the old value, as in NODE_OPTIONS="$NODE_OPTIONS --no-warnings". The '
-    "preload also misses other runtimes than Node.js, and clients that use fetch."
+    "preload also misses other runtimes than Node.js."
 )
 DYNALITE_NOT_RESET: Final = (
     "dynalite forgets its tables when it closes, but a shared node keeps them. If tests failed "
@@ -86,6 +90,8 @@ class _Run(NamedTuple):
     warnings: list[str]  # The signs that calls have missed the nodes, or shared one.
     explanations: list[dict[str, Any]]
     uses: dict[str, verdicts.Use]
+    table_mistakes: list[dict[str, Any]]
+    missed_calls: list[dict[str, Any]]
 
 
 def run(command: Words, options: NodeOptions) -> int:
@@ -94,13 +100,22 @@ def run(command: Words, options: NodeOptions) -> int:
     The command gets the endpoint in AWS_ENDPOINT_URL_DYNAMODB, and dummy credentials. In Node.js,
     every DynamoDB client is redirected, and each jest or vitest worker has a node of its own.
 
-    Exits with the command's exit code.
+    Exits with the command's exit code if that is not 0. Otherwise, it exits with 1 if a call in
+    Node.js could not be redirected.
     """
     result = _run(command, options, None, frozenset())
-    for warning in result.warnings:
-        out.note(warning)
-    out.json({"command_exit_code": result.exit_code, "warnings": result.warnings})
-    return result.exit_code
+    mistakes, missed = result.table_mistakes, result.missed_calls
+    for line in (*mistake_lines(mistakes), *missed_call_lines(missed), *result.warnings):
+        out.note(line)
+    out.json(
+        {
+            "table_mistakes": mistakes,
+            "missed_calls": missed,
+            "warnings": result.warnings,
+            "command_exit_code": result.exit_code,
+        }
+    )
+    return result.exit_code or (REFUSED if missed else 0)
 
 
 def check(
@@ -117,7 +132,8 @@ def check(
     further pages or unprocessed items, also if their tests pass. In Node.js, it names their lines.
 
     Exits with the command's exit code if that is not 0. Otherwise, it exits with 1 if it has found
-    a bug, or if no call has reached a node. An ignored next page is unproved, and not a bug.
+    a bug, if a call could not be redirected, or if no call has reached a node. An ignored next page
+    is unproved, and not a bug.
     """
     chosen, accepted = _behaviors(behaviors or []), _accepted(accept or [])
     probes = Probes(Path.cwd(), accepted)
@@ -127,21 +143,27 @@ def check(
         judged += verdicts.judge_explanations(result.explanations, probes.lines)
     document = verdicts.document_of(judged, has_failed=result.exit_code != 0)
     unjudged = verdicts.unjudged_calls(probes.calls, result.uses)
+    has_only_tests = result.has_calls and not probes.calls and not result.missed_calls
     document |= {
-        "table_mistakes": by_error(probes.table_mistakes),
+        "table_mistakes": result.table_mistakes,
+        "missed_calls": result.missed_calls,
+        "changed_responses": changed_responses(probes.calls, result.explanations, probes.lines),
         "checked_calls": len(probes.calls) - sum(unjudged.values()),
         "unjudged_calls": unjudged,
-        "warnings": result.warnings + [ONLY_TESTS] * (result.has_calls and not probes.calls),
+        "warnings": result.warnings + [ONLY_TESTS] * has_only_tests,
         "command_exit_code": result.exit_code,
     }
     for message in accepted.invalid_comments:
         out.note(message)
     _show(document, fail_on_unproved)
+    if result.exit_code and probes.calls:
+        _explain_failure(document, _run_command_line(command, options))
     if findings is not None:
         with using(findings):
             write_document(findings, document)
     has_failed = document["findings"] or (fail_on_unproved and document["unproved"])
-    return result.exit_code or (REFUSED if has_failed or not result.has_calls else 0)
+    has_missed = result.missed_calls or not result.has_calls
+    return result.exit_code or (REFUSED if has_failed or has_missed else 0)
 
 
 def _behaviors(names: list[str]) -> frozenset[Behavior]:
@@ -163,10 +185,11 @@ def _run(
     words: list[str], options: NodeOptions, probes: Probes | None, behaviors: frozenset[Behavior]
 ) -> _Run:
     load = _silenced(table_loader(options.load, options.parameter or []))
+    tables = LenientTables(Path.cwd())
     with (
         TemporaryDirectory(prefix="kvorum-", ignore_cleanup_errors=True) as folder,
         closing(WorkerNodes(load, behaviors)) as nodes,
-        Gateway(options.listen_port, nodes, probes.respond if probes else None) as gateway,
+        Gateway(options.listen_port, nodes, tables, probes.respond if probes else None) as gateway,
     ):
         nodes.node_of(NO_WORKER)  # An invalid table must be reported before any test runs.
         settings = Settings(gateway.endpoint_url, folder, not options.shared_node, bool(probes))
@@ -175,13 +198,15 @@ def _run(
         if gateway.errors:
             raise CommandFailed(min(gateway.errors))
         uses = verdicts.read_uses(Path(folder), Path.cwd())
+        missed = read_missed_calls(Path(folder), Path.cwd())
         signs = {
-            NO_CALLS: not gateway.has_calls,
+            NO_CALLS: not gateway.has_calls and not missed,
             NO_PRELOAD: gateway.lacks_preload,
             DYNALITE_NOT_RESET: exit_code != 0 and Path(folder, SHARED_DYNALITE).exists(),
         }
         warnings = [warning for warning, applies in signs.items() if applies]
-        return _Run(exit_code, gateway.has_calls, warnings, nodes.explanations(), uses)
+        explanations, mistakes = nodes.explanations(), by_error(tables.mistakes)
+        return _Run(exit_code, gateway.has_calls, warnings, explanations, uses, mistakes, missed)
 
 
 def _silenced(load: Callable[[str], None] | None) -> Callable[[str], None]:
@@ -199,7 +224,13 @@ def _silenced(load: Callable[[str], None] | None) -> Callable[[str], None]:
 def _show(document: dict[str, Any], fails_on_unproved: bool) -> None:
     out.json(document)
     out.line()
-    out.line(Styled(title_of(document), RED if document["findings"] else BOLD))
+    title, missed = title_of(document), document["missed_calls"]
+    title += f", {counted(len(missed), 'missed call')}" if missed else ""
+    title += ", but the command failed" if document["command_exit_code"] else ""
+    is_red = document["findings"] or missed or document["command_exit_code"]
+    out.line(Styled(title, RED if is_red else BOLD))
+    for line in missed_call_lines(missed):
+        out.line(line)
     findings = [*document["findings"], *document["risks"], *document["unproved"]]
     option = None if fails_on_unproved else "--fail-on-unproved"
     for line in finding_lines(document, True, "--findings FILE", option):
@@ -223,8 +254,21 @@ def _show(document: dict[str, Any], fails_on_unproved: bool) -> None:
         )
     for warning in document["warnings"]:
         out.line(warning)
-    if (calls or unjudged) and document["command_exit_code"]:
-        out.line(
-            f"The command failed with exit code {document['command_exit_code']}. To see whether it "
-            "fails without the check too, use kvorum dynamodb run."
-        )
+
+
+def _explain_failure(document: dict[str, Any], run_command_line: str) -> None:
+    out.line(f"The command failed with exit code {document['command_exit_code']}.")
+    for line in changed_response_lines(document["changed_responses"]):
+        out.line(line)
+    out.line("To see whether the command fails without the check too, run:")
+    out.line(f"    {run_command_line}")
+
+
+def _run_command_line(command: list[str], options: NodeOptions) -> str:
+    """Return the command line that runs the same tests on the same tables, without a check."""
+    words = ["kvorum", "dynamodb", "run"]
+    words += ["--load", str(options.load)] if options.load else []
+    words += [word for one in options.parameter or [] for word in ("--parameter", one)]
+    words += ["--listen-port", str(options.listen_port)] if options.listen_port else []
+    words += ["--shared-node"] if options.shared_node else []
+    return shlex.join([*words, "--", *command])

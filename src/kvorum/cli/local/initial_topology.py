@@ -80,7 +80,7 @@ def local_topology(
         DEFAULT_N,
         partitions,
         os.urandom(ENTROPY_BYTES),
-        default_durability=Durability.NONE if engine == "memory" else Durability.ONE,
+        default_durability=Durability.NONE if engine == "memory" else Durability.QUORUM,
     )
     with using(data):
         data.mkdir(parents=True, exist_ok=True)

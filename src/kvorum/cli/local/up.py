@@ -15,6 +15,7 @@ from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology, 
 from kvorum.cli.local.network_split import cut_regions, reset_cut_file
 from kvorum.cli.local.scale import Scaling, is_running
 from kvorum.cli.local.scale import scale as scale_cluster
+from kvorum.cli.local.substitute_engine import note_substitute_engine
 from kvorum.cli.node.port_checks import check_native_ports, further_ports, save_ports
 from kvorum.cli.node.settings import DEFAULT_PORTS, SettingsFile, read_config
 from kvorum.errors import CommandFailed, InUse
@@ -167,6 +168,8 @@ def up(
     if change.apply(data):
         return
     engine_name = engine or read_config(config).engine
+    if not engine_name:
+        note_substitute_engine()
     first_dynamodb_port = dynamodb_port or (DEFAULT_PORTS["--dynamodb"] if dynamodb else 0)
     partition_count = partitions or (
         DYNAMODB_PARTITIONS if first_dynamodb_port else DEFAULT_PARTITIONS

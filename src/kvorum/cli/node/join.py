@@ -49,15 +49,10 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.placement.report import uneven_zones_warning
 from kvorum.server.disk.atomic_write import write_atomically
-from kvorum.server.disk.datadir import (
-    STORE_FOLDER,
-    TOPOLOGY_FILE,
-    cannot_use,
-    engine_folder,
-    has_data,
-)
+from kvorum.server.disk.datadir import TOPOLOGY_FILE, cannot_use, has_data
 from kvorum.server.disk.engine_registry import BUILT_IN
 from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.disk.folders import STORE_FOLDER, engine_folder
 from kvorum.server.net.listen import check_reachable
 from kvorum.storage.engine import StorageError
 from kvorum.storage.identity import Identity, read_identity

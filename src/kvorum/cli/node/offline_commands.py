@@ -33,7 +33,7 @@ def inspect(data: NodeDirectory, config: SettingsFile = None) -> None:
         "store": f"{identity.store}, start {identity.start_count}, {stop}",
         "topology": f"epoch {summary.epoch}" if summary.epoch else "that of the topology file",
         "engine": f"{identity.engine}, {size_text(summary.engine_bytes)}",
-        "layout": f"{'converting to ' if summary.is_converting else ''}{identity.layout}",
+        "layout": "ring, which the next start converts" if summary.is_converting else "table",
         "log": f"{entries:,} entries, {size_text(summary.log_bytes)}",
         "hints": f"{summary.hints:,}",
         "stale copies": f"{summary.stale_copies:,}",
@@ -94,7 +94,7 @@ def migrate_engine(
         data,
         to,
         read_config(config),
-        lambda copied, total: out.progress(f"{copied:,} of about {total:,} records"),
+        lambda done, total: out.progress(f"verifying and copying: {100 * done // total}%"),
     )
     out.json({"from": moved.engine, "to": to, "records": moved.records})
     if moved.engine == to:

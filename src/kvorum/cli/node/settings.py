@@ -6,6 +6,7 @@ variable, the setting and the reason.
 """
 
 import os
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from difflib import get_close_matches
@@ -17,7 +18,7 @@ import msgspec
 from kvorum.base.bounded_input import read_file
 from kvorum.base.config import MEANINGS, NodeConfig, check_config
 from kvorum.base.file_errors import using
-from kvorum.base.operating_system import sync_file
+from kvorum.base.operating_system import create_private, sync_file
 from kvorum.base.text_encoding import as_utf8, bare
 from kvorum.cli.framework.output import out
 from kvorum.client.net.addresses import DEFAULT_PORT, Address, parse_address
@@ -144,24 +145,24 @@ def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
         raise SettingsInvalid(f"{where}: expected an integer, got {setting!r}{hint}") from None
 
 
-def write_new(
-    file: Path | str, data: bytes, exists: str, mode: int = 0o666, force: bool = False
-) -> None:
-    """Create a file and sync it to disk. Raises ``SettingsInvalid``.
+def write_new(file: Path | str, data: bytes, exists: str = "", force: bool = False) -> None:
+    """Create a file that only its owner can read, and sync it to disk. Raises ``SettingsInvalid``.
 
     ``exists`` is the error message to use if the file already exists. With ``force``, the file is
-    overwritten instead.
+    overwritten instead, and keeps its permissions.
     """
     with using(file):
         try:
-            flags = os.O_CREAT | os.O_WRONLY | (os.O_TRUNC if force else os.O_EXCL)
-            with open(os.open(file, flags, mode), "wb") as stream:
-                stream.write(data)
-                stream.flush()
-                if os.path.isfile(file):
-                    sync_file(stream.fileno())
+            descriptor = create_private(file, os.O_WRONLY)
         except FileExistsError:
-            raise SettingsInvalid(exists) from None
+            if not force:
+                raise SettingsInvalid(exists) from None
+            descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        with open(descriptor, "wb") as stream:
+            stream.write(data)
+            stream.flush()
+            if os.path.isfile(file):
+                sync_file(descriptor)
 
 
 def read_topology(file: Path) -> Topology:
@@ -180,13 +181,20 @@ def read_address(option: str, text: str) -> Address:
         raise SettingsInvalid(f"{option}: {error}") from None
 
 
+def _without_password(url: str) -> str:
+    """Mask the password of a URL, even if the URL is malformed or the password is not escaped."""
+    url = re.sub(r"(?s)^((?:[\w+.-]+://)?+[^:]*):.*@", r"\1:...@", url)
+    return re.sub(r"(?i)(password|passwd|pwd)=[^&]*", r"\1=...", url)
+
+
 def settings(config: SettingsFile = None) -> None:
     """List the node settings with their current values, defaults and descriptions.
 
     The values are those that 'kvorum serve' would use, given the --config file and the environment.
-    The exit code is 2 if a setting is invalid.
+    Passwords are shown as "...". The exit code is 2 if a setting is invalid.
     """
     current, defaults = read_config(config), NodeConfig()
+    current = msgspec.structs.replace(current, engine_url=_without_password(current.engine_url))
     rows = [(name, getattr(current, name), getattr(defaults, name)) for name in MEANINGS]
     out.json(
         {

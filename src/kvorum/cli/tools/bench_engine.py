@@ -42,7 +42,7 @@ def bench_engine(
     engines: Annotated[
         str,
         "NAME,...",
-        "The storage engines to compare, separated by commas, for example lmdb,sqlite.",
+        "The storage engines to compare, separated by commas, for example rocksdb,lmdb.",
     ] = "lmdb,rocksdb,sqlite",
     folder: Annotated[
         Path | None,

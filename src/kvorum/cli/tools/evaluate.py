@@ -53,6 +53,7 @@ def evaluate(
     that section with Ctrl-C, the report includes the cluster sizes that have finished.
     """
     # Imported here so that --help is fast.
+    from kvorum.cli.local.substitute_engine import note_substitute_engine
     from kvorum.evaluate.experiments import GROWTH, NAMES, run_experiments
     from kvorum.evaluate.report import draw_page
     from kvorum.evaluate.scalability import cost_warning
@@ -61,6 +62,7 @@ def evaluate(
         output.touch()
     if (only is None or GROWTH in only) and (warning := cost_warning(nodes * regions)):
         out.note(warning)
+    note_substitute_engine()
     sections = []
     names = only or NAMES
     for section in run_experiments(names, seed, effort, nodes, regions, out.note, out.progress):

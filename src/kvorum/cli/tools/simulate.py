@@ -22,7 +22,6 @@ from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
-from kvorum.simulator.plans.generate_layouts import draw_layouts
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.generate_multi_region import draw_regions
@@ -104,9 +103,6 @@ Snapshots = Annotated[
     bool, "--snapshots", "Restore a snapshot of a disk while other nodes stall or are down."
 ]
 Space = Annotated[bool, "--space", "Use small disks, which clients or repairs would fill."]
-Layouts = Annotated[
-    bool, "--layouts", "Keep converting the nodes between both layouts, beside the other workloads."
-]
 Listings = Annotated[
     bool,
     "--listings",
@@ -132,7 +128,6 @@ VARIANTS = {
     " --machines": draw_machines,
     " --space": draw_space,
     " --listings": draw_listings,
-    " --layouts": draw_layouts,
     " --snapshots": draw_snapshots,
 }
 
@@ -205,7 +200,6 @@ def simulate(
     forgetting: Forgetting = False,
     machines: Machines = False,
     space: Space = False,
-    layouts: Layouts = False,
     snapshots: Snapshots = False,
     scale_durations: ScaleDurations = False,
 ) -> None:
@@ -225,7 +219,6 @@ def simulate(
             "--forgetting": forgetting,
             "--machines": machines,
             "--space": space,
-            "--layouts": layouts,
             "--snapshots": snapshots,
             "--listings": listings,
             "--regions": regions,

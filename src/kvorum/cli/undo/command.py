@@ -41,6 +41,10 @@ from kvorum.model.key_hashing import engine_key
 
 SECOND: Final = timedelta(seconds=1)
 SAVE_POLL_US: Final = 250_000
+CONFLICT_ADVICE: Final = (
+    "--dry-run --json lists the conflicts. --skip-conflicts leaves them as they are, and "
+    "--overwrite reverts them too"
+)
 
 
 def _not_empty(text: str) -> None:
@@ -118,6 +122,12 @@ def undo(
         "--overwrite",
         "Also revert keys that were changed again after the period, which loses those changes.",
     ] = False,
+    skip_conflicts: Annotated[
+        bool,
+        "--skip-conflicts",
+        "Leave the keys that were changed again after the period, and revert the others. This can "
+        "revert only a part of a transaction.",
+    ] = False,
     dry_run: Annotated[bool, "--dry-run", "Show counts and examples, and write nothing."] = False,
     yes: Yes = False,
     key_file: KeyFile = None,
@@ -133,7 +143,8 @@ def undo(
 
     All writes to the selected keys in the period are lost, including correct ones. Each key gets
     back its earlier contents, or is deleted if it had none. A key that was written again after the
-    period is a conflict: it is skipped and reported. Indexes, streams and triggers follow.
+    period is a conflict. If there is one, the command writes nothing and exits with 1, unless you
+    pass --skip-conflicts or --overwrite. Indexes, streams and triggers follow.
 
     The period is widened to the surrounding restore points, normally by up to a second at each end.
     If the command is interrupted, run it again with the same times; nothing is reverted twice.
@@ -144,6 +155,10 @@ def undo(
 
     With --json, the command prints a line for each changed key, and then a line with the counts.
     """
+    if overwrite and skip_conflicts:
+        raise SettingsInvalid("--overwrite and --skip-conflicts cannot be combined")
+    # Whether a conflict stops the undo, because the operator has not said what to do with one.
+    is_strict = not (overwrite or skip_conflicts or dry_run)
     selection = key_options.selection()
     start_time, end_time = _period(since, until, is_unattended=yes and not dry_run)
     location = open_location(source, key_file)
@@ -170,21 +185,29 @@ def undo(
             scope = _scope(client, tables, selection)._replace(with_expired=ignore_expiry)
             plan.fill(_changes(location, scope, start, end), reverter.wall, ignore_expiry)
             if not overwrite:
-                _search_log(later, location, end, client if yes and not dry_run else None)
+                _search_log(
+                    later, location, end, client if yes and not dry_run else None, is_strict
+                )
         if until is None:
             out.note(f'to repeat this undo, add --until "{local_text(end_time)}"')
+        if yes and is_strict:
+            _check_conflicts(reverter, plan, tables)
         report = Report(tables, dry_run=dry_run or not yes)
         _run(reverter, plan, report, lists_keys=dry_run or yes)
+        if is_strict and not yes:
+            _refuse_conflicts(report)
         if not dry_run and not yes and report.writes:
             _confirm(report, tables)
             if not overwrite:
                 with _reading(source):
-                    _search_log(later, location, end, client)
+                    _search_log(later, location, end, client, is_strict)
+            if is_strict:  # The question may have been open for a long time.
+                _check_conflicts(reverter, plan, tables)
             report = Report(tables, dry_run=False)
             _run(reverter, plan, report, lists_keys=True)
     period = {"since": start_time.isoformat(), "until": end_time.isoformat()}
     points = {"start_point": start.began.isoformat(), "end_point": end.ended.isoformat()}
-    _finish(report, dry_run, period | points)
+    _finish(report, dry_run, is_strict, period | points)
 
 
 @contextmanager
@@ -198,23 +221,35 @@ def _reading(source: str) -> Iterator[None]:
 
 
 def _search_log(
-    later: LaterWrites, location: BackupPath, end: RestorePoint, waiting: Client | None
+    later: LaterWrites,
+    location: BackupPath,
+    end: RestorePoint,
+    waiting: Client | None,
+    is_strict: bool,
 ) -> None:
     """Look for writes after the period. With a client, first wait for the newest ones."""
     if not later.is_needed:
         return
-    risk = "A key that was written and deleted after that may not be recognized as a conflict"
+    problem = ""
     try:
         if waiting is None:
             timeline = Timeline(location)
         else:
             timeline, reached = wait_for_log(location, now_in_utc, partial(_pause, waiting))
             if reached is not None:
-                out.note(f"the backup ends at {local_text(reached)}. {risk}")
+                problem = f"the backup ends at {local_text(reached)}"
         out.progress("reading the log after the period")
         later.search(timeline, end)
     except BackupDamaged as error:
-        out.note(f"{error}. {risk}")
+        problem = str(error)
+    risk = "A key that was written and deleted after that may not be recognized as a conflict"
+    if problem and is_strict:
+        raise CommandFailed(
+            f"nothing was reverted: {problem}. {risk}. Check that the backup service is running, "
+            "or pass --skip-conflicts, which skips only the conflicts that can be recognized"
+        )
+    if problem:
+        out.note(f"{problem}. {risk}")
 
 
 def _period(
@@ -289,6 +324,23 @@ def _changes(
         yield change
 
 
+def _check_conflicts(reverter: Reverter, plan: Plan, tables: list[TableUndo]) -> None:
+    """Read all keys before the first write, and fail if any of them is in conflict."""
+    preview = Report(tables, dry_run=True)
+    _run(reverter, plan, preview, lists_keys=False)
+    _refuse_conflicts(preview)
+
+
+def _refuse_conflicts(preview: Report) -> None:
+    if preview.counts[Outcome.CONFLICT]:
+        preview.show_examples()
+        raise CommandFailed(
+            "nothing was reverted, because some keys were written again after the period "
+            f"({preview.summary}). Reverting only the others could split a transaction. "
+            f"{CONFLICT_ADVICE}"
+        )
+
+
 def _confirm(preview: Report, tables: list[TableUndo]) -> None:
     preview.show_examples()
     out.clear_progress()
@@ -317,22 +369,24 @@ def _run(reverter: Reverter, plan: Plan, report: Report, lists_keys: bool) -> No
         raise
 
 
-def _finish(report: Report, dry_run: bool, times: dict[str, str]) -> None:
+def _finish(report: Report, dry_run: bool, is_strict: bool, times: dict[str, str]) -> None:
     counts = {outcome.value: report.counts[outcome] for outcome in Outcome}
     out.json({"dry_run": dry_run, **times, **counts})
     report.show_examples()
-    failed = report.counts[Outcome.FAILED]
-    verdict = "dry run" if dry_run else "incomplete" if failed else "ok"
+    failed, conflicts = report.counts[Outcome.FAILED], report.counts[Outcome.CONFLICT]
+    verdict = "dry run" if dry_run else "incomplete" if failed or conflicts else "ok"
     out.line(f"{verdict}: {report.summary}")
     if dry_run and report.writes:
         out.note("--json shows every key with its whole contents")
-    if report.counts[Outcome.CONFLICT]:
-        out.note(
-            "keys in conflict were written again after the period, and are left as they are. "
-            "--dry-run --json lists them, and --overwrite reverts them too"
-        )
+    if conflicts and not is_strict:
+        out.note(f"keys in conflict were written again after the period. {CONFLICT_ADVICE}")
     if failed:
         raise CommandFailed(
             f"the earlier contents of {records_text(failed)} cannot be restored, for example "
             f"{report.first_failure}. Remove the cause, and run the command again"
+        )
+    if conflicts and is_strict:
+        raise CommandFailed(
+            f"the undo is incomplete, because clients wrote {records_text(conflicts)} while it "
+            f"ran. A transaction may be reverted only in part. {CONFLICT_ADVICE}"
         )

@@ -8,7 +8,7 @@ from kvorum.api.dynamodb.errors import Failure
 from kvorum.api.dynamodb.leader_functions import decode_item, encode_in_order, item_digest, json_of
 from kvorum.api.dynamodb.schema.attribute_values import checked_item
 from kvorum.api.dynamodb.schema.key_encoding import key_bytes
-from kvorum.backup.continuous.transactions import lock_in
+from kvorum.backup.continuous.transactions import lock_in, without_undo_values
 from kvorum.backup.restoring.expired_values import is_expiry_tombstone
 from kvorum.backup.undo.contents import NO_CONTENTS, Contents, Entry, visible_in
 from kvorum.backup.undo.later_writes import has_unseen_write
@@ -86,7 +86,10 @@ class ItemUndo(TableUndo):
 
     @override
     def is_later_write(self, logged: bytes, after: bytes | None) -> bool:
-        if lock_in(logged) or is_expiry_tombstone(logged) or not has_unseen_write(logged, after):
+        if lock_in(logged):
+            return False
+        logged = without_undo_values(logged)
+        if is_expiry_tombstone(logged) or not has_unseen_write(logged, after):
             return False
         # Backfills and aborted transactions write an item without changing it.
         old, new = (_contents(_item_in(record, BEFORE_ANY_EXPIRY)) for record in (after, logged))

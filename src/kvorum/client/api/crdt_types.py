@@ -7,20 +7,32 @@ elements from a set, because nodes compare their bytes, and equal values can hav
 
 from __future__ import annotations
 
+import operator
 from collections.abc import (
     AsyncIterator,
     Callable,
+    ItemsView,
     Iterable,
     Iterator,
+    KeysView,
     Mapping,
     MutableMapping,
     MutableSet,
+    ValuesView,
 )
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar
 
 from kvorum.base.overrides import override
 from kvorum.client.api.async_table_methods import AsyncTableCalls
+from kvorum.client.api.map_views import (
+    CopiedFields,
+    FieldItems,
+    FieldNames,
+    FieldValues,
+    calling_instruction,
+)
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import (
     INTEGER_MAX,
@@ -39,9 +51,9 @@ from kvorum.client.arguments import (
     flag,
     integer_argument,
     number,
+    put_ttl,
     split_key,
     table_name,
-    ttl_microseconds,
 )
 from kvorum.client.ops import requests
 from kvorum.client.ops.control_requests import make_get_after
@@ -67,6 +79,7 @@ from kvorum.model.records.crdt_set_map import (
     with_option,
 )
 from kvorum.model.records.element_json import json_of
+from kvorum.wire.client_frames import NO_EXPIRY
 
 if TYPE_CHECKING:
     from kvorum.client.follow.async_iterator import AsyncFollower
@@ -317,13 +330,13 @@ class AnyElements(Generic[V]):
         self, change: bytes, ttl_seconds: Lifetime | None = None, extend_only: bool = False
     ) -> requests.Put[Any]:
         """Return the request for a change. If the change is empty, it only sets the lifetime."""
-        options = PutOptions(ttl=ttl_microseconds(ttl_seconds), content_type=self._kind)
+        options = PutOptions(ttl=put_ttl(ttl_seconds), content_type=self._kind)
         extend_only = flag("extend_only", extend_only)
         if not change:
             if extend_only:
                 raise BadRequest("extend_only=True needs an element to add, write or remove")
             return requests.make_touch(self._table, self._key, None, self._sort_key, options)
-        if options.ttl and not extend_only:
+        if options.ttl and (not extend_only or options.ttl == NO_EXPIRY):
             change = with_option(change, EXACT_LIFETIME)
         return requests.make_change(self._table, self._key, self._sort_key, change, options)
 
@@ -521,20 +534,18 @@ class AnyCounter(AnyElements[int]):
 class Set(AnySet[V], MutableSet[V]):
     """The set under one key, as returned by ``client.sets(name)[key]``.
 
-    It supports the operations of a Python set. Its contents are fetched on first use and cached
-    until this object changes them. Call ``read`` to see the changes of other clients.
+    It supports the operations of a Python set. Each of them reads the current elements. To test
+    many elements with one request, call ``read`` and use its result.
     """
 
     _runtime: Runtime
-    _cached: set[V] | None = None  # The result of the last read.
 
     def read(self, *, after: Context | None = None) -> set[V]:
         """Fetch the elements, and return them as a plain set. A missing key gives an empty set.
 
         ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of sets.
         """
-        self._cached = self._contents(self._runtime.run(self._get(after)))
-        return set(self._cached)
+        return self._contents(self._runtime.run(self._get(after)))
 
     def change(
         self,
@@ -553,7 +564,6 @@ class Set(AnySet[V], MutableSet[V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        self._cached = None
         change = set_change(self._values, checked_elements("add", add), (), for_python=True)
         remove = list(checked_elements("remove", remove))
         deadline = self._runtime.now() + self._runtime.timeout_us
@@ -581,24 +591,19 @@ class Set(AnySet[V], MutableSet[V]):
     @override
     def clear(self) -> None:
         """Remove all elements. Elements that other clients add concurrently are kept."""
-        self._cached = None
         self._runtime.run(self._delete())
-
-    @property
-    def _elements(self) -> set[V]:
-        return self.read() if self._cached is None else self._cached
 
     @override
     def __contains__(self, element: object) -> bool:
-        return element in self._elements
+        return element in self.read()
 
     @override
     def __iter__(self) -> Iterator[V]:
-        return iter(self._elements)
+        return iter(self.read())
 
     @override
     def __len__(self) -> int:
-        return len(self._elements)
+        return len(self.read())
 
     # mypy requires ``|=`` to accept every operand that ``|`` accepts. That is not possible here,
     # because ``|`` creates a new set and so allows elements of other types. Python's built-in sets
@@ -614,38 +619,91 @@ class Set(AnySet[V], MutableSet[V]):
         return self
 
     @override
+    def __ixor__(self, others: Iterable[V]) -> Self:  # type: ignore[override]
+        toggled, present = self._from_iterable(others), self.read()
+        self.change(toggled - present, toggled & present)
+        return self
+
+    # The inherited forms of the following operators would read once for each element.
+
+    @override
     def __and__(self, others: Iterable[Any]) -> Any:
-        return {each for each in checked_elements("the operand of &", others) if each in self}
+        present = self.read()
+        return {each for each in checked_elements("the operand of &", others) if each in present}
+
+    __rand__ = __and__
+
+    @override
+    def __sub__(self, others: Iterable[Any]) -> Any:
+        return self.read() - self._from_iterable(others)
+
+    def __rsub__(self, others: Iterable[Any]) -> Any:
+        return self._from_iterable(others) - self.read()
+
+    @override
+    def __xor__(self, others: Iterable[Any]) -> Any:
+        return self.read() ^ self._from_iterable(others)
+
+    __rxor__ = __xor__
+
+    @override
+    def isdisjoint(self, other: Iterable[Any]) -> bool:
+        return self.read().isdisjoint(other)
+
+    def _compare(self, holds: Callable[[Any, Any], bool], other: object) -> Any:
+        return holds(self.read(), set(other)) if isinstance(other, AbstractSet) else NotImplemented
+
+    @override
+    def __eq__(self, other: object) -> Any:
+        return self._compare(operator.eq, other)
+
+    @override
+    def __le__(self, other: AbstractSet[Any]) -> Any:
+        return self._compare(operator.le, other)
+
+    @override
+    def __lt__(self, other: AbstractSet[Any]) -> Any:
+        return self._compare(operator.lt, other)
+
+    @override
+    def __ge__(self, other: AbstractSet[Any]) -> Any:
+        return self._compare(operator.ge, other)
+
+    @override
+    def __gt__(self, other: AbstractSet[Any]) -> Any:
+        return self._compare(operator.gt, other)
 
     @override
     def __or__(self, others: Iterable[Any]) -> Any:
-        return self._elements.union(checked_elements("the operand of |", others))
+        return self.read().union(checked_elements("the operand of |", others))
 
     @classmethod
     @override
     def _from_iterable(cls, elements: Iterable[Any]) -> Any:
-        # The inherited operators -, ^, &= and ^= convert their operand with this method.
+        # The inherited operators convert their operand with this method.
         return set(checked_elements("the operand", elements))
 
 
 class Map(AnyMap[V], MutableMapping[str, V]):
     """The map under one key, as returned by ``client.maps(name)[key]``.
 
-    It supports the operations of a Python dict, with ``str`` field names as its keys. Its contents
-    are fetched on first use and cached until this object changes them. Call ``read`` to see the
-    changes of other clients.
+    It supports the operations of a Python dict, with ``str`` field names as its keys. Each of them
+    reads the current fields. To look up many fields with one request, call ``read`` and use its
+    result.
     """
 
     _runtime: Runtime
-    _cached: dict[str, V] | None = None  # The result of the last read.
+
+    def __init__(self, runtime: Any, table: str, key: Key, sort_key: Key, values: Codec[V]) -> None:
+        super().__init__(runtime, table, key, sort_key, values)
+        self._copied: CopiedFields[V] = CopiedFields()
 
     def read(self, *, after: Context | None = None) -> dict[str, V]:
         """Fetch the fields, and return them as a plain dict. A missing key gives an empty dict.
 
         ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of maps.
         """
-        self._cached = self._contents(self._runtime.run(self._get(after)))
-        return dict(self._cached)
+        return self._contents(self._runtime.run(self._get(after)))
 
     def change(
         self,
@@ -665,7 +723,6 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        self._cached = None
         change = map_change(self._values, write, remove)
         if not change and ttl_seconds is None:
             return None
@@ -674,7 +731,6 @@ class Map(AnyMap[V], MutableMapping[str, V]):
     @override
     def clear(self) -> None:
         """Remove all fields. Fields that other clients write concurrently are kept."""
-        self._cached = None
         self._runtime.run(self._delete())
 
     @override
@@ -685,13 +741,21 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         """
         self.change(_updated_fields(fields, named))
 
-    @property
-    def _fields(self) -> dict[str, V]:
-        return self.read() if self._cached is None else self._cached
+    @override
+    def keys(self) -> KeysView[str]:
+        return FieldNames(self, self.read, self._copied)
+
+    @override
+    def values(self) -> ValuesView[V]:
+        return FieldValues(self, self.read)
+
+    @override
+    def items(self) -> ItemsView[str, V]:
+        return FieldItems(self, self.read)
 
     @override
     def __getitem__(self, name: str) -> V:
-        return self._fields[name]
+        return (self._copied.take(calling_instruction(), name) or self.read())[name]
 
     @override
     def __setitem__(self, name: str, value: V) -> None:
@@ -704,11 +768,11 @@ class Map(AnyMap[V], MutableMapping[str, V]):
 
     @override
     def __iter__(self) -> Iterator[str]:
-        return iter(self._fields)
+        return iter(self.read())
 
     @override
     def __len__(self) -> int:
-        return len(self._fields)
+        return len(self.read())
 
 
 class Counter(AnyCounter):
@@ -734,9 +798,6 @@ class Counter(AnyCounter):
     def clear(self) -> None:
         """Reset the counter to 0. Concurrent additions by other clients are kept."""
         self._runtime.run(self._delete())
-
-
-# The asyncio classes cache nothing, because operators such as ``in`` and ``len`` cannot await.
 
 
 class AsyncSet(AnySet[V]):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Unpack, overload
 
 from kvorum.client.arguments import (
+    CURRENT_VALUES,
     JSON,
     Codec,
     Key,
@@ -15,10 +16,11 @@ from kvorum.client.arguments import (
     V,
     codec_of,
     element_codec_of,
+    quorum,
     timeout_microseconds,
 )
 from kvorum.client.inspection_results import decode_aside, decode_copies, describe_tables
-from kvorum.client.ops import control_requests
+from kvorum.client.ops import control_requests, requests
 from kvorum.client.read_caveats import warn_of_unconfirmed_list
 from kvorum.client.results import BaseClient
 from kvorum.client.runtime.interface import Runtime
@@ -34,6 +36,7 @@ from kvorum.errors import BadRequest, KvorumError, OutcomeUnknown, Refused
 from kvorum.model.cluster.lost_regions import are_declared_lost
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.quorum import Resolution
 from kvorum.model.table_options import TableChanges, TableOptions
 from kvorum.model.tables import LOCKS
 from kvorum.wire.messages import ExplainAnswer, StatusAnswer
@@ -351,7 +354,9 @@ class StoreCalls(BaseClient):
         ``"admin"``, for example ``{"orders*": "write"}``. ``limits`` is as in ``create_table``.
 
         Returns a ``UserChanged``, which contains the new key if one was issued. Raises
-        ``BadRequest`` for an unknown right or an invalid limit.
+        ``BadRequest`` for an unknown right or an invalid limit. A removal, a revocation or a
+        reduced right takes effect at once, but raises ``OutcomeUnknown`` unless most machines of
+        each region have stored it. Repeat the call in that case.
         """
         return decode_change(
             self.runtime.run(
@@ -408,18 +413,26 @@ class StoreCalls(BaseClient):
         key: Key,
         value: bytes | None = None,
         *,
-        context: bytes | None = None,
+        context: bytes | None = CURRENT_VALUES,
         sort_key: Key = b"",
         needed: int | None = None,
     ) -> TraceAnswer:
         """Run a get, or a put if ``value`` is given, and return a trace of its steps.
 
-        ``context`` is the put's context. ``needed`` is the quorum: ``r`` for a get, and ``w`` for a
-        put. The result has the attributes ``coordinator`` and ``events``.
+        ``context`` is as in ``put``. If it is omitted, the put replaces the values that a get
+        finds, and that get is not traced. ``needed`` is the quorum: ``r`` for a get, and ``w`` for
+        a put. The result has the attributes ``coordinator`` and ``events``.
 
         A traced put really writes the value. It is sent only once and never retried, so it raises
         ``OutcomeUnknown`` if no response arrives.
         """
+        if context is CURRENT_VALUES:
+            context = None
+            if value is not None:
+                get = requests.make_get(table, key, sort_key, None, None)
+                found = self.runtime.run(get.before_write(quorum("w", needed)))
+                # An atomic table would take the context as a condition.
+                context = None if found.resolution is Resolution.ATOMIC else found.context
         return self.runtime.run(
             control_requests.make_trace_request(
                 table, key, sort_key, value, context, needed, self.runtime.draw_id()
@@ -472,15 +485,6 @@ class StoreCalls(BaseClient):
         outdated, that can lose committed writes to atomic and DynamoDB tables.
         """
         self.runtime.run(control_requests.make_clear_rollback(self._member_id(node)))
-
-    def convert_layout(self, node: str | int, layout: str) -> None:
-        """Start converting a node's records to the layout ``"table"`` or ``"ring"``.
-
-        ``node`` is a name or member id. The conversion runs in the background, and the field
-        ``converted_percent`` of the node's status is -1 once it has finished.
-        """
-        member = self._member_id(node)
-        self.runtime.run(control_requests.make_layout_change(member, layout))
 
     def explain(self, table: str, key: Key, *, sort_key: Key = b"") -> ExplainAnswer:
         """Return the owners of a key and the record that each one stores, without read repair.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 
 from kvorum.base.durations import LONG_POLL
 from kvorum.client.arguments import (
+    CURRENT_VALUES,
     DEFAULT_ATTEMPTS,
     After,
     Codec,
@@ -75,12 +76,13 @@ class TableCalls(AnyTable[V]):
 
         - ``sort_key``: selects one of the key's records. The default is the record without a sort
           key.
-        - ``r``: how many replicas must respond. The default is the table's setting.
-        - ``sloppy``: whether fallback nodes count toward ``r``. The default is the table's setting.
+        - ``r``: how many owners must respond. The default is the table's setting.
+        - ``sloppy``: whether to accept a possibly outdated result while fewer than ``r`` owners are
+          available. The default is the table's setting ``sloppy_reads``.
         - ``after``: the context of an earlier get or write of this key. The result then reflects
           every write that the context includes (read-your-writes).
 
-        Raises ``QuorumNotMet`` if too few replicas respond, or if ``after`` cannot be satisfied in
+        Raises ``QuorumNotMet`` if too few owners respond, or if ``after`` cannot be satisfied in
         time.
         """
         if default:
@@ -134,7 +136,7 @@ class TableCalls(AnyTable[V]):
         key: Key,
         value: V,
         *,
-        context: Context | None = None,
+        context: Context | None = CURRENT_VALUES,
         sort_key: Key = b"",
         ttl_seconds: Lifetime | None = None,
         w: int | None = None,
@@ -145,16 +147,18 @@ class TableCalls(AnyTable[V]):
         if_absent: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
-        """Write a value that replaces the versions in ``context``, and return a ``Stored``.
+        """Write a value, and return a ``Stored``.
 
-        Without a context this is a blind write: in a table that keeps siblings, the value is stored
-        beside the existing values. To overwrite a key, use ``set``.
+        If ``context`` is omitted, the value replaces the key's current values, as with ``set``.
 
-        - ``context``: the context from an earlier get or write of this key. In an atomic table, the
-          put succeeds only if the key has not changed since then (compare-and-set).
+        - ``context``: the context from an earlier get or write of this key. The put replaces only
+          the versions in that context. In an atomic table, it succeeds only if the key has not
+          changed since then (compare-and-set). ``context=None`` makes a blind write, which reads
+          nothing: in a table that keeps siblings, the value is stored beside the existing values.
         - ``if_absent``: in an atomic table, write only if the key has no value.
         - ``sort_key``: selects one of the key's records.
-        - ``ttl_seconds``: the value's time to live, as a number or a ``timedelta``.
+        - ``ttl_seconds``: the value's time to live, as a number, a ``timedelta`` or
+          ``kvorum.FOREVER``.
         - ``w``: how many replicas must acknowledge the write.
         - ``durability``: how many of those must have synced it to disk: ``"none"``, ``"one"``,
           ``"quorum"`` or ``"all"``.
@@ -252,8 +256,9 @@ class TableCalls(AnyTable[V]):
     ) -> Stored[V] | None:
         """Restart the time to live of a key's value, without changing the value.
 
-        The value expires ``ttl_seconds`` from now; the default is the table's setting. Concurrent
-        writes by other clients are kept. The other options are as in ``put``. A set or map is
+        The value expires ``ttl_seconds`` from now, or never with ``kvorum.FOREVER``. The default is
+        the table's time to live, and ``BadRequest`` is raised if the table has none. A concurrent
+        write or delete wins over the touch. The other options are as in ``put``. A set or map is
         touched as a whole. Counters cannot be touched.
 
         Returns a ``Stored``, or None if the key has no value. Raises ``TooManySiblings`` if the key
@@ -281,23 +286,26 @@ class TableCalls(AnyTable[V]):
         sloppy: bool | None = None,
         content_type: str = "",
         attempts: int = DEFAULT_ATTEMPTS,
-        keep_ttl: bool = False,
+        keep_ttl: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
         """Read a key, pass the tuple of its values to ``merge``, and write the result.
 
-        The tuple is empty if the key has no value. If ``merge`` returns None, the key is deleted.
-        Returns the ``Stored`` of the write. The options and errors are as in ``get`` and ``put``.
+        The tuple is empty if the key has no value. To delete the key, ``merge`` returns
+        ``kvorum.DELETE``. A result of None raises ``BadRequest``. Returns the ``Stored`` of the
+        write. The options and errors are as in ``get`` and ``put``.
 
         The read needs ``r`` replicas even if ``w`` is lower, because ``merge`` computes from it.
 
-        With ``keep_ttl``, the result expires when the last of the values that were read would have.
-        ``ttl_seconds`` then applies only if the key has no value.
+        The result keeps the stored fields that the table's model class does not know. It also keeps
+        the latest expiry of the values that were read, unless ``ttl_seconds`` or the table gives a
+        time to live. ``keep_ttl=True`` keeps that expiry even then, and False never keeps it.
 
         The update is retried in two cases:
 
-        - In an atomic table, if another write comes first, ``merge`` is called again after a random
-          pause, so it should have no side effects. ``Conflict`` is raised at the client's timeout.
+        - In an atomic or last-write-wins table, if another write comes first, ``merge`` is called
+          again after a random pause, so it should have no side effects. ``Conflict`` is raised at
+          the client's timeout.
         - If the outcome of the write is unknown, the same write is resent, up to five attempts in
           all, so that it is applied once. ``OutcomeUnknown`` is raised if that stays unknown.
 
@@ -309,7 +317,8 @@ class TableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, True, ttl_seconds, stored_type)
         get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-        update = multi_request.Update(get, merge, options, attempts, flag("keep_ttl", keep_ttl))
+        keeps = None if keep_ttl is None else flag("keep_ttl", keep_ttl)
+        update = multi_request.Update(get, merge, options, attempts, keeps)
         return self._runtime.run_update(update)
 
     def wait(
@@ -504,8 +513,9 @@ class TableCalls(AnyTable[V]):
         """Run ``put`` for many keys in a pipeline, and return a list of ``Stored`` in order.
 
         ``items`` is a dict, or an iterable of ``(key, value)`` or ``(key, value, context)`` tuples.
-        Each key may be a ``(key, sort_key)`` pair. The writes may be applied in any order. The
-        options are as in ``put``.
+        An item without a context replaces the key's current values, and one with the context None
+        is a blind write. Each key may be a ``(key, sort_key)`` pair. The writes of different keys
+        may be applied in any order. The options are as in ``put``.
 
         The batch is not atomic. Every item is attempted, and the first failure is raised at the
         end. With ``return_exceptions``, the list contains the exception for each failed item
@@ -577,9 +587,9 @@ class TableCalls(AnyTable[V]):
         The listing has every key that a ``get`` with ``r`` would find the whole time. Keys are
         ``bytes``, or ``str`` if the table was opened with ``values=`` and they are valid UTF-8.
 
-        Keys are fetched in pages, so a loop that writes can meet its own writes on a later page.
-        To avoid that, collect the keys in a list first. If you expect to stop early, pass the
-        approximate number of keys that you need as ``first_page_size``.
+        Keys that this client creates during the iteration are not yielded. Keys are fetched in
+        pages. If you expect to stop early, pass the approximate number of keys that you need as
+        ``first_page_size``.
 
         Raises ``QuorumNotMet`` if a partition has fewer than ``r`` available owners. With
         ``sloppy=True``, one owner is enough. A listing that may lack keys issues an
@@ -587,11 +597,12 @@ class TableCalls(AnyTable[V]):
         """
         walk = KeyWalk(self.name, prefix, self._values, r, sloppy, first_page_size)
         outage = OutageLimit(self._runtime)
-        while not walk.done:
-            for result in self._runtime.run_many(
-                [walk.next_page()], True, waits_for_limits=True, outage=outage
-            ):
-                yield from walk.take_keys(result)
+        with self._runtime.iterating(walk):
+            while not walk.done:
+                for result in self._runtime.run_many(
+                    [walk.next_page()], True, waits_for_limits=True, outage=outage
+                ):
+                    yield from walk.take_keys(result)
 
     def items(
         self,
@@ -609,9 +620,10 @@ class TableCalls(AnyTable[V]):
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True, first_page_size)
         outage = OutageLimit(self._runtime)
-        while (rows := self._next_rows(walk, outage)) is not None:
-            for record in records_of(rows, self._values):
-                yield record.key, record.found
+        with self._runtime.iterating(walk):
+            while (rows := self._next_rows(walk, outage)) is not None:
+                for record in records_of(rows, self._values):
+                    yield record.key, record.found
 
     def records(
         self,
@@ -629,8 +641,9 @@ class TableCalls(AnyTable[V]):
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False, first_page_size)
         outage = OutageLimit(self._runtime)
-        while (rows := self._next_rows(walk, outage)) is not None:
-            yield from records_of(rows, self._values)
+        with self._runtime.iterating(walk):
+            while (rows := self._next_rows(walk, outage)) is not None:
+                yield from records_of(rows, self._values)
 
     def _next_rows(self, walk: RecordWalk, outage: OutageLimit) -> list[ReadRow] | None:
         """Run the next requests of a listing. Return the new rows, or None at the end."""
@@ -665,16 +678,17 @@ class TableCalls(AnyTable[V]):
           early. Later pages grow to the full size.
 
         Records are fetched in pages of up to 1,000. Each record is as up to date as a get would
-        return it, but together they are not a snapshot: a loop that writes can meet its own writes
-        on a later page. To avoid that, collect the records in a list first.
+        have returned it when the iteration began, but together they are not a snapshot. Values that
+        this client writes during the iteration are not yielded.
 
-        ``r``, ``sloppy`` and the errors are as in ``get``. If fallback nodes were read, records may
-        be missing, and the read issues an ``IncompleteReadWarning``.
+        ``r``, ``sloppy`` and the errors are as in ``get``. A sloppy read that may lack records
+        issues an ``IncompleteReadWarning``.
         """
         query = range_query(key, start, end, flag("reverse", reverse), r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values, first_page_size)
-        while not walk.done:
-            yield from walk.read_page(self._runtime.run_page(walk.next_page()))
+        with self._runtime.iterating(walk):
+            while not walk.done:
+                yield from walk.read_page(self._runtime.run_page(walk.next_page()))
 
     def changes(
         self, name: str = "", *, anew: bool = False, timeout_seconds: Lifetime | None = None

@@ -24,7 +24,7 @@ from kvorum.model.cluster.lost_regions import is_active
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
 from kvorum.model.tables import NO_TABLE
-from kvorum.wire.capabilities import is_supported_node
+from kvorum.wire.capabilities import REVISION, is_supported
 from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import ROLE_CLIENT, Hello, LocalQuery, Message, Reject, Welcome
@@ -247,6 +247,7 @@ class ConnectionPool(ABC):
                 resolutions=KNOWN_RESOLUTIONS,
                 timeout_us=min(self._request_timeout, NEVER),
                 wants_progress=True,
+                revision=REVISION,
                 key_proof=b"" if trust is None or tls is None else trust.key_proof(tls),
             ),
         )
@@ -271,7 +272,7 @@ class ConnectionPool(ABC):
                 f"the node uses protocol version {reply.version}, which this client does not "
                 "support",
             )
-        elif not is_supported_node(reply):
+        elif not is_supported(reply):
             self._drop(connection, NODE_TOO_OLD)
         elif connection.target not in (0, reply.member):
             self._drop(

@@ -12,6 +12,10 @@ The exception is an earlier write that is stuck on an unresponsive node and may 
 for it would make the key unwritable, so a write that the caller makes later counts as concurrent.
 A later write can also overtake one that is on a node without a quorum, unless that node has
 offered a partial read (``partial_reads.py``).
+
+If the stuck write started late, it could undo the later one. The later write therefore waits until
+the stuck attempt is harmless, and the overtaken write is never sent again. Writes that are harmless
+in any order are exempt: counter additions, puts with a context, and changes of other elements.
 """
 
 from __future__ import annotations
@@ -19,11 +23,24 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeConnection
+from kvorum.client.core.node_connection import (
+    OVERDUE_AFTER_US,
+    QUORUM_FAILURE_PENALTY_US,
+    NodeConnection,
+)
 from kvorum.client.core.partial_reads import is_silent
 from kvorum.client.core.slow_nodes import DELAY_MIN_US
 from kvorum.client.ops.request_state import SENT, State
 from kvorum.client.ops.requests import Put
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import (
+    EXACT_LIFETIME,
+    REMOVE_EQUAL_JSON,
+    decode_change,
+    has_option,
+)
+from kvorum.wire.client_frames import CHANGE, TOUCH
+from kvorum.wire.put_deadlines import DEADLINE_MARGIN_US, YIELD_AFTER_US
 
 # A write does not follow if it would inherit a deadline that is closer than this after its upload.
 TIME_LEFT_MIN_US: Final = 40_000
@@ -40,6 +57,9 @@ class KeyOrder:
         self._latest: dict[bytes, Put[Any]] = {}
         self.has_unblocked = False
         self._unblocked: deque[Put[Any]] = deque()  # Blocked writes that should be routed again.
+        # For the keys of writes that have ended with an unknown outcome while an attempt could
+        # still start, the time at which that attempt expires.
+        self.abandoned_until: dict[bytes, int] = {}
 
     def append(self, put: Put[Any]) -> None:
         """Add a write. Its table's id may still be unknown, and may change before it is done."""
@@ -51,6 +71,18 @@ class KeyOrder:
         self._latest[key] = put
         if earlier is not None:
             put.earlier, earlier.later = earlier, put
+
+    def note_abandoned(self, put: Put[Any], now: int) -> None:
+        """Make later writes wait for the last attempt of a write that has failed.
+
+        Only a forwarded attempt can outlive its write, which otherwise waits for its owner.
+        """
+        is_on_its_way = put.in_doubt and not put.to_owner and put.harmless_at > now
+        if is_on_its_way and put.can_undo_later_write:
+            until = self.abandoned_until
+            if until and next(iter(until.values())) <= now:
+                until = self.abandoned_until = {key: at for key, at in until.items() if at > now}
+            until[put.order_key] = max(put.harmless_at, until.get(put.order_key, 0))
 
     def remove(self, put: Put[Any]) -> None:
         earlier, later = put.earlier, put.later
@@ -114,6 +146,66 @@ def must_wait(put: Put[Any], earlier: Put[Any], now: int) -> bool:
         or now - connection.offered_at < QUORUM_FAILURE_PENALTY_US
     )
     return is_searching and connection.ready and not is_silent(connection, now)
+
+
+def overtake(put: Put[Any], is_following: bool, now: int) -> int:
+    """Stop the earlier writes that could undo a write, and return 0 if it may be sent now.
+
+    Otherwise nothing changes, and the result is the time at which to try again. A
+    write that ``is_following`` passes only the writes that its predecessors have passed.
+    """
+    passed: list[Put[Any]] = []
+    harmless_at = 0
+    earlier = put.earlier
+    while earlier is not None:
+        if is_following:
+            is_following = not earlier.is_concurrent
+        elif not earlier.is_overtaken and _can_undo(earlier, put):
+            passed.append(earlier)
+            harmless_at = max(harmless_at, _harmless_at(earlier, put))
+            if _is_only_busy(earlier.connection, now):
+                harmless_at = max(harmless_at, now + OVERDUE_AFTER_US)
+        earlier = earlier.earlier
+    if harmless_at > now:
+        return harmless_at
+    for write in passed:
+        write.is_overtaken = True
+    return 0
+
+
+def _harmless_at(earlier: Put[Any], put: Put[Any]) -> int:
+    """Return the time from which the current attempt of an earlier write cannot undo a write."""
+    if earlier.yields and not put.flags & TOUCH:  # A touch leaves no new value to yield to.
+        return min(earlier.harmless_at, earlier.sent_at + YIELD_AFTER_US + DEADLINE_MARGIN_US)
+    return earlier.harmless_at
+
+
+def _is_only_busy(connection: NodeConnection | None, now: int) -> bool:
+    """Return whether a node is likely to respond soon, so that its write need not fail."""
+    return (
+        connection is not None
+        and connection.ready
+        and not (is_silent(connection, now) or connection.lacks_quorum(now))
+    )
+
+
+def _can_undo(earlier: Put[Any], put: Put[Any]) -> bool:
+    """Return whether an earlier write would undo a write if it took effect after it."""
+    if not earlier.can_undo_later_write:
+        return False
+    resolution = put.resolution
+    is_element_table = resolution is Resolution.SET or resolution is Resolution.MAP
+    if not (is_element_table and earlier.flags & put.flags & CHANGE):
+        return True
+    first, second = earlier.value, put.value
+    if not (first and second) or has_option(first, REMOVE_EQUAL_JSON):
+        return True
+    if has_option(first, EXACT_LIFETIME) and put.options.ttl not in (0, earlier.options.ttl):
+        return True
+    before, after = decode_change(first, resolution), decode_change(second, resolution)
+    if has_option(second, REMOVE_EQUAL_JSON) and any(before.values()):
+        return True
+    return any(after.get(name, content) != content for name, content in before.items())
 
 
 def _are_sent_together(earlier: Put[Any], put: Put[Any]) -> bool:

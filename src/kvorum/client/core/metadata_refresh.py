@@ -46,7 +46,7 @@ class TableNames:
         self._session = session
         self.ids: dict[str, bytes] = {DEFAULT_TABLE: DEFAULT_TABLE_ID, "": b""}
         self._atomic = session.routes.atomic  # The ids of the known atomic tables.
-        self._lww: dict[bytes, None] = {}  # The ids of the known last-write-wins tables.
+        self._resolutions: dict[bytes, Resolution] = {}  # Those of the known tables, by id.
         self._waiting: dict[str, list[Request[Any]]] = {}
         self._lookups: dict[str, Request[Any]] = {}  # The open lookups, by table name.
 
@@ -59,7 +59,8 @@ class TableNames:
         request.table_id = table_id
         if not isinstance(request, Put):
             return True
-        request.retries_by_default = table_id in self._lww and request.options.retry is None
+        resolution = request.resolution = self._resolutions.get(table_id, Resolution.SIBLINGS)
+        request.retries_by_default = resolution is Resolution.LWW and request.options.retry is None
         if table_id in self._atomic:
             # A put to an atomic table can be retried on any node, because the Raft leader
             # deduplicates puts. Wait longer than usual before retrying, so that the first node has
@@ -79,12 +80,11 @@ class TableNames:
                 self.ids.pop(entry.name, None)
             else:
                 self.ids[entry.name] = entry.id
+                self._resolutions[entry.id] = Resolution(entry.resolution)
                 if entry.resolution == Resolution.ATOMIC:
                     self._atomic[entry.id] = None
                     continue
                 self._session.routes.own_writes.note_read_quorum(entry.id, entry.r)
-                if entry.resolution == Resolution.LWW:
-                    self._lww[entry.id] = None
 
     def note_coordinator(self, request: Request[Any], member: int) -> None:
         """Remember ``member`` as the Raft leader if it has served a request for an atomic table."""

@@ -9,7 +9,7 @@ from kvorum.client.core.upload_meter import SMALL_BYTES, UploadMeter
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
 from kvorum.model.latency_estimator import LatencyEstimator
-from kvorum.wire.capabilities import UNSUPPORTED_RELEASE, has_tag
+from kvorum.wire.capabilities import UNSUPPORTED_NODE, has_tag
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import Message, Welcome
 from kvorum.wire.progress import TransferWatch
@@ -38,7 +38,7 @@ PROBE_TIMEOUT_MAX_US: Final = 1_000_000  # The upper limit of the probe timeout,
 # usually slow.
 ADAPTIVE_TIMEOUT_MAX_US: Final = 300_000
 LAST_NUMBER: Final = 0xFFFF_FFFF
-NODE_TOO_OLD: Final = f"the node {UNSUPPORTED_RELEASE}"  # A value of ``NodeConnection.cause``.
+NODE_TOO_OLD: Final = f"the node {UNSUPPORTED_NODE}"  # A value of ``NodeConnection.cause``.
 
 
 class NodeConnection:

@@ -1,22 +1,27 @@
-"""Decides when a write may go ahead with a partial read, which is its last resort.
+"""Decides when a write may go ahead with too few owners, which is its last resort.
 
-If ``w`` is below ``r``, a node can serve a write although it reaches too few replicas for the read
-before it (``protocol/requests/quorum_read.py``). But the node may merely be cut off from the
-others, and then no reader sees the write until the network has healed.
+A node can serve a write although it reaches too few owners: with fallback nodes, or with a partial
+read if ``w`` is below ``r`` (``protocol/requests/quorum_read.py``). But the node may merely be cut
+off from the others, and then no reader sees the write until the network has healed.
 
-A request therefore first demands a full read. A node that could serve it with a partial read
-refuses, and *offers* one, stating how many replicas it reaches. The request returns to the best
+A request therefore first demands the owners. A node that could serve it only without them refuses,
+and *offers* that, stating how many owners and nodes it reaches. The request returns to the best
 offer once no other node of the client's region is left to try.
 
-Asking every node for every write would slow down a long outage, so the result holds for a table
-for as long as routing remembers that a node lacks a quorum.
+Asking every node for every write would slow down a long outage, so the result holds for a table's
+partitions with the same owners, for as long as routing remembers that a node lacks a quorum. For
+the same reason, a request without any offer gives up early once an earlier search has failed.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeConnection
+from kvorum.client.core.node_connection import (
+    OVERDUE_AFTER_US,
+    QUORUM_FAILURE_PENALTY_US,
+    NodeConnection,
+)
 from kvorum.client.core.routing import FAILOVER_WAIT_US, Routes
 from kvorum.client.ops.requests import Request
 
@@ -26,8 +31,9 @@ class PartialReads:
 
     def __init__(self, routes: Routes) -> None:
         self._routes = routes
-        # By table id: the nodes with the best offers, and until when writes may use them at once.
-        self._accepted: dict[bytes, tuple[list[NodeConnection], int]] = {}
+        # By table id and owners: the nodes with the best offers, and until when writes may use them
+        # at once.
+        self._accepted: dict[tuple[bytes, tuple[int, ...]], tuple[list[NodeConnection], int]] = {}
         self.active_until = 0  # After this time, no offer is remembered.
 
     def on_refusal(
@@ -44,16 +50,42 @@ class PartialReads:
         """Return whether the attempt that is being sent may have a partial read."""
         if request.is_pinned:
             return True  # No other node may be tried.
-        accepted = self._accepted.get(request.table_id)
         # A request that is still asking the nodes must not stay on the one that it has just reached
         # when another request accepts the offers. It would miss the earlier writes of its key.
         is_passing = request.failures.offered_at > 0 and connection not in request.failures.offers
-        if accepted and now < accepted[1] and connection in accepted[0] and not is_passing:
+        if connection in self._accepted_for(request, now) and not is_passing:
             return True
         if connection not in self.best_offers(request, now) or self.has_alternative(request, now):
             return False
         self.accept(request, now)
         return True
+
+    def _accepted_for(self, request: Request[Any], now: int) -> list[NodeConnection]:
+        accepted = self._accepted.get((request.table_id, self._routes.owner_set(request)))
+        return accepted[0] if accepted and now < accepted[1] else []
+
+    def choose_accepted(self, write: Request[Any], now: int) -> NodeConnection | None:
+        """Route a write to a node whose offer an earlier write has accepted, if there is one."""
+        accepted = self._accepted_for(write, now)
+        usable = [one for one in accepted if one.ready and not one.is_overdue(now)]
+        return self._routes.choose_among(write, usable, now) if usable else None
+
+    def is_hopeless(self, request: Request[Any], now: int) -> bool:
+        """Return whether a refused request should fail, although it has not asked every node.
+
+        In a known outage, it asks all owners that respond, and other nodes only for a moment.
+        """
+        routes, failures = self._routes, request.failures
+        if not routes.is_in_outage(request, now) or not failures.offers or failures.offered_at:
+            return False
+        owners = routes.owner_set(request)
+        is_early = now - request.submitted_at < OVERDUE_AFTER_US
+        for other in routes.candidates(request):
+            if other in failures.offers or not other.ready or is_silent(other, now):
+                continue
+            if other.member in owners or (is_early and not other.is_overdue(now)):
+                return False
+        return not routes.may_be_reached(request, now)
 
     def is_in_use(self, connection: NodeConnection, now: int) -> bool:
         """Return whether the writes of any table may use a node's offer at once."""
@@ -63,7 +95,7 @@ class PartialReads:
         return False
 
     def best_offers(self, request: Request[Any], now: int) -> list[NodeConnection]:
-        """Return the responsive nodes that have offered to read the most replicas."""
+        """Return the responsive nodes that have made the best offer."""
         offers = {
             connection: offer
             for connection, offer in request.failures.offers.items()
@@ -89,13 +121,16 @@ class PartialReads:
             is_usable = other.ready and not (other.is_fenced or is_silent(other, now))
             if is_usable and not has_refused and other.member not in routes.remote_members:
                 return True
-        return now < failures.offered_at + FAILOVER_WAIT_US and routes.may_be_reached(request)
+        return now < failures.offered_at + FAILOVER_WAIT_US and routes.may_be_reached(request, now)
 
     def accept(self, request: Request[Any], now: int) -> None:
-        """Let the writes of the request's table use its best offers."""
+        """Let the table's writes to the same owners use the request's best offers."""
         offers = self.best_offers(request, now)
+        self._routes.note_outage(request, now)
         self.active_until = now + QUORUM_FAILURE_PENALTY_US
-        self._accepted[request.table_id] = offers, self.active_until
+        self._accepted = {key: one for key, one in self._accepted.items() if now < one[1]}
+        owners = self._routes.owner_set(request)
+        self._accepted[request.table_id, owners] = offers, self.active_until
         for connection in offers:
             # These nodes are equally good, so each key must stay with its usual one. On another
             # node, a removal would miss the client's earlier writes.

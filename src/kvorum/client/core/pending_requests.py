@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import NEVER, ConnectionPool, IoAdapter
+from kvorum.client.core.doubtful_writes import DoubtfulWrites
 from kvorum.client.core.key_order import KeyOrder
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.send_window import SendWindow
@@ -37,6 +38,7 @@ class PendingRequests(ConnectionPool):
         self._open: dict[int, Request[Any]] = {}  # All unfinished requests, by sequence number.
         self._window = SendWindow(self._open)
         self._order = KeyOrder()
+        self._doubts = DoubtfulWrites()
         # The requests that are waiting to be sent, and are examined when a connection changes.
         self._waiting: dict[int, Request[Any]] = {}
         self._timers: list[tuple[int, int]] = []  # Pairs of time and sequence number.
@@ -49,7 +51,14 @@ class PendingRequests(ConnectionPool):
         """Forget a put that was kept for resending, because it will not be sent again."""
         put.held = False
         if put.done:
-            self._open_puts.pop(put.counter, None)
+            self._end_put(put)
+
+    def _end_put(self, put: Put[Any]) -> None:
+        """Unregister a put that is done and will not be resent."""
+        if put.error is not None:
+            window = max([one.retry_window for one in self.routes.connections], default=0)
+            self._doubts.note(put, self.io.now, window)
+        self._open_puts.pop(put.counter, None)
 
     def is_idle(self) -> bool:
         """Return whether no request is open, and no connection is being opened or probed."""
@@ -128,6 +137,8 @@ class PendingRequests(ConnectionPool):
     def fail_request(self, request: Request[Any], error: KvorumError) -> None:
         """Fail a request with an error, and unregister it."""
         request.fail(error)
+        if isinstance(request, Put) and request.order_key:
+            self._order.note_abandoned(request, self.io.now)
         self._forget(request)
 
     def _forget(self, request: Request[Any]) -> None:
@@ -146,5 +157,5 @@ class PendingRequests(ConnectionPool):
             if request.order_key:
                 self._order.remove(request)
             if not request.held:
-                self._open_puts.pop(request.counter, None)
+                self._end_put(request)
         self._open.pop(request.sequence, None)

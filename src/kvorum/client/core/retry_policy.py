@@ -38,7 +38,9 @@ from kvorum.errors import (
     WAITING_FOR_CLOCKS,
     WAITING_FOR_FLUSH,
 )
-from kvorum.wire.put_deadlines import time_to_start
+from kvorum.model.quorum import Resolution
+from kvorum.wire.client_frames import READ_FIRST
+from kvorum.wire.put_deadlines import YIELD_AFTER_US, time_to_start
 
 START_POLL_US: Final = 200_000  # The pause of a request that waits for a node to become ready.
 # The pause before a request is resent. It doubles for a request that is shed repeatedly.
@@ -47,6 +49,11 @@ BACKOFF_FIRST_US: Final = 50_000
 # suits the node's latency, because it has to wait this long for a frozen node. The time for the
 # upload is added to these limits.
 LIFETIME_MIN_US: Final = 100_000
+# The minimum for a put that never moves. Only a later write of its key has to wait for this
+# deadline (``key_order.py``). Under overload, a shorter one makes nodes discard most of their work,
+# so a put gets the maximum if it has expired once, or if this many requests are ahead of it.
+WAITING_LIFETIME_MIN_US: Final = YIELD_AFTER_US
+WAITING_BACKLOG_MAX: Final = 8
 LIFETIME_MAX_US: Final = 5_000_000
 IDLE_LIFETIME_MAX_US: Final = 1_000_000  # The limit if the client's own backlog is short.
 LIFETIME_US_PER_BYTE: Final = 1  # Allows for a node's work on a large value, even on a fast link.
@@ -99,6 +106,24 @@ def lacks_quorum(code: int, text: str) -> bool:
     return code == QUORUM_NOT_MET and " in time" not in text
 
 
+def can_yield(put: Put[Any], connection: NodeConnection) -> bool:
+    """Return whether the next attempt can have the flag ``YIELDS`` instead of a short deadline.
+
+    In other tables, a later write may leave no value. A put that has expired does not yield again,
+    because other clients could keep it from ever writing a busy key.
+    """
+    welcome = connection.welcome
+    return (
+        put.resolution is Resolution.SIBLINGS
+        and put.flags & READ_FIRST != 0
+        and put.to_owner
+        and not (put.repeatable or put.failures.shed)
+        # Compatibility with 0.8.0: it ignores the flag.
+        and welcome is not None
+        and welcome.revision >= 1
+    )
+
+
 def attempt_lifetime(put: Put[Any], connection: NodeConnection, now: int) -> int:
     """Return how many microseconds a node gets to start the next attempt of a put."""
     upload_us = connection.upload.allowed_us(connection.upload.backlog + len(put.value))
@@ -111,6 +136,13 @@ def attempt_lifetime(put: Put[Any], connection: NodeConnection, now: int) -> int
         lifetime = min(max(max(needed, put.hedge_delay_us), LIFETIME_MIN_US), LIFETIME_MAX_US)
         if upload_us:
             lifetime = max(lifetime, min(LIFETIME_MIN_US + upload_us, longest_wait_us(put, now)))
+    elif (
+        put.can_undo_later_write
+        and not (put.yields or put.failures.shed)
+        and len(connection.in_flight) < WAITING_BACKLOG_MAX
+    ):
+        needed = max(WAITING_LIFETIME_MIN_US, connection.latency.mean * 8)
+        lifetime = min(needed + len(put.value) * LIFETIME_US_PER_BYTE, LIFETIME_MAX_US) + upload_us
     if put.failures.shed:
         lifetime <<= min(put.failures.shed, 10)
     return min(lifetime, time_to_start(put.deadline - now))
@@ -156,6 +188,15 @@ class RetryPolicy:
             if other.ready and is_eligible and other not in failures.without_quorum:
                 return False
         return True
+
+    def has_one_connection(self, put: Put[Any], connection: NodeConnection) -> bool:
+        """Return whether the next attempt of a put gets the flag ``ONLY_CONNECTION``."""
+        for other in self._routes.candidates(put):
+            if other.ready and other is not connection:
+                return False
+        # Compatibility with 0.8.0: it would take the flag for the sign of a retry.
+        welcome = connection.welcome
+        return welcome is not None and welcome.revision >= 1
 
     def _must_queue(self, request: Request[Any], now: int) -> bool:
         """Return whether a get or put has no alternative to waiting for a busy node."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from kvorum.client.core.hinted_writes import HintedWrites
 from kvorum.client.core.node_connection import (
     NODE_TOO_OLD,
+    OVERDUE_AFTER_US,
     QUORUM_FAILURE_PENALTY_US,
     NodeConnection,
 )
@@ -26,6 +28,9 @@ from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partitio
 RETRY_AFTER_REFUSAL_US: Final = 50_000
 # How long a refused request waits for connections to other nodes to open.
 FAILOVER_WAIT_US: Final = 500_000
+# After a request has asked all nodes and none had enough owners, the client assumes an outage for
+# this long. Refused requests then wait only briefly, so that their callers do not pile up.
+OUTAGE_US: Final = 5_000_000
 # How many nodes of remote regions to connect to at once while no local node responds.
 REMOTE_CONNECTS_MAX: Final = 2
 # How many local nodes to connect to at once for a request that every connected node has refused.
@@ -52,6 +57,8 @@ class Routes:
         self.budget = RepeatBudget()
         self.slow = SlowNodes(self.connections, self.budget)
         self.own_writes = OwnWrites()
+        self.hinted_writes = HintedWrites()
+        self._outage_until = 0
         self.n = 0  # The replication factor, or 0 until the topology is known.
         self._by_address = {connection.address: [connection] for connection in self.connections}
         # If true, requests go only to the addresses that the application gave, even if those nodes
@@ -310,6 +317,10 @@ class Routes:
         """After a handshake, route the member's requests through this connection."""
         self._by_member[connection.member] = connection
 
+    def ready_connection(self, member: int) -> NodeConnection | None:
+        connection = self._by_member.get(member)
+        return connection if connection is not None and connection.ready else None
+
     def is_duplicate(self, connection: NodeConnection) -> bool:
         """Return whether this connection's member is already connected at another address."""
         other = self._by_member.get(connection.member)
@@ -344,6 +355,11 @@ class Routes:
             chosen = self._choose_for_retry(request, owners, now)
             request.to_owner = chosen is not None and chosen.member in owners
             return chosen
+        if self.hinted_writes.is_active(now):
+            holder = self.hinted_writes.holder_for(request, now)
+            if holder is not None and holder.member not in self.remote_members:
+                request.to_owner = holder.member in owners
+                return holder
         recent = self.own_writes.connection_for(request, now)
         if (
             recent is not None
@@ -388,6 +404,24 @@ class Routes:
                 chosen = connection
         request.to_owner = chosen.member in owners
         return chosen
+
+    def owner_set(self, request: Request[Any]) -> tuple[int, ...]:
+        """Return the owners of a request's key, in an order that is the same for all such keys."""
+        return tuple(sorted(self._owners(request)))
+
+    def note_outage(self, request: Request[Any], now: int) -> None:
+        """Record that no node has reached enough of the owners of a request's key."""
+        if request.partition_key and request.table_id not in self.atomic:
+            self._outage_until = now + OUTAGE_US
+
+    def is_in_outage(self, request: Request[Any], now: int) -> bool:
+        """Return whether a refused request should not wait long for a node that has the owners."""
+        is_plain = len(request.partition_key) > 0 and request.table_id not in self.atomic
+        return now < self._outage_until and is_plain
+
+    def is_bound_to(self, read: Request[Any], connection: NodeConnection, now: int) -> bool:
+        """Return whether only this node may serve a read, because it has a hinted write."""
+        return self.hinted_writes.is_bound_to(read, connection, now, now < self._outage_until)
 
     def _may_avoid_slow_nodes(self, request: Request[Any]) -> bool:
         """Return whether a request may go to another owner of its key if the first one is slow.
@@ -577,15 +611,19 @@ class Routes:
         connection = self._by_member.get(request.target)
         return [connection] if connection is not None else []
 
-    def may_be_reached(self, request: Request[Any]) -> bool:
+    def may_be_reached(self, request: Request[Any], now: int) -> bool:
         """Return whether a first connection attempt is under way to a node that suits the request.
 
         Nodes that have already failed are not worth waiting for, because they may stay unreachable.
         """
+        is_in_outage = self.is_in_outage(request, now)
+        if is_in_outage and now - request.submitted_at >= OVERDUE_AFTER_US:
+            return False
         return any(
             connection.channel and not connection.ready and not connection.failures
             for connection in self.candidates(request)
             if connection not in request.failures.tried
+            and not (is_in_outage and now - connection.opened_at >= OVERDUE_AFTER_US)
         )
 
     def all_unreachable(self, request: Request[Any]) -> bool:

@@ -15,13 +15,15 @@ through an ``IoAdapter``.
 
 from __future__ import annotations
 
+from functools import partial
 from heapq import heappop
 from typing import Any, Final
 
 from kvorum.base.durations import CLIENT_TIMEOUT
 from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import NEVER, STALL_THRESHOLD_US, IoAdapter
-from kvorum.client.core.key_order import KeyOrder, connection_to_follow, must_wait
+from kvorum.client.core.doubtful_writes import Cancellation
+from kvorum.client.core.key_order import KeyOrder, connection_to_follow, must_wait, overtake
 from kvorum.client.core.late_responses import LateResponses
 from kvorum.client.core.metadata_refresh import TableNames, TopologyUpdates
 from kvorum.client.core.node_connection import (
@@ -31,7 +33,7 @@ from kvorum.client.core.node_connection import (
     QUORUM_FAILURE_PENALTY_US,
     NodeConnection,
 )
-from kvorum.client.core.partial_reads import PartialReads
+from kvorum.client.core.partial_reads import PartialReads, is_silent
 from kvorum.client.core.pending_requests import LATENCY_FLOOR_US, PendingRequests
 from kvorum.client.core.retry_policy import (
     START_POLL_US,
@@ -39,6 +41,7 @@ from kvorum.client.core.retry_policy import (
     RetryPolicy,
     Setback,
     attempt_lifetime,
+    can_yield,
     is_ready_soon,
     lacks_quorum,
     setback_of,
@@ -73,6 +76,7 @@ from kvorum.errors import (
     OutcomeUnknown,
     Overloaded,
     Refused,
+    UnknownTable,
     error_of,
 )
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
@@ -80,9 +84,13 @@ from kvorum.model.cluster.topology import TopologyInvalid
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
+    FALLBACK_READ,
+    MAY_MISS,
     REQUEST_NUMBER_OFFSET,
     coordinator_of,
     failure_code,
+    frame_flags,
+    lacks_owners,
     offer_of,
     replica_count,
     unpack_failure,
@@ -92,18 +100,31 @@ from kvorum.wire.codec import MessageInvalid, decode_answer, decode_reply
 from kvorum.wire.framing import CONTROL, GET_OK, PUT_OK, REFUSED, REJECT, UNKNOWN, FrameInvalid
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews, Welcome
 from kvorum.wire.messages.base import ClientAnswer
+from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.retries import Contention, Progress
 from kvorum.wire.put_deadlines import corrected_offset
 
+INEXACT: Final = MAY_MISS | FALLBACK_READ  # The flags of a read that has lacked owners.
 # Queued and blocked requests are examined at least this often.
 RECHECK_US: Final = 100_000
 # A queued request with this much time left is sent, however slow the recent responses were.
 TIME_NEEDED_MAX_US: Final = 500_000
+OVERTAKEN: Final = (
+    "the write was held up by a slow node and was not sent again, because this client has written "
+    "the key since; repeat the write only if it should replace the later one"
+)
 NOT_SENT_IN_TIME: Final = (
     "this client makes requests faster than the cluster or the network serves them, so the request "
     "could not be sent within its timeout; nothing was written. Make fewer requests, or raise "
     "timeout_seconds"
 )
+
+
+def _may_use_offer(request: Request[Any]) -> bool:
+    """Return whether a request is the first attempt of a write, or of the get before one."""
+    if request.failures is not NO_FAILURES or request.target:
+        return False
+    return isinstance(request, Put) or (isinstance(request, Get) and request.flags != 0)
 
 
 class ClientSession(PendingRequests):
@@ -259,7 +280,10 @@ class ClientSession(PendingRequests):
         """Send a request to the best available node, or queue it if there is none."""
         request.state = UNROUTED
         if isinstance(request, Put) and not (
-            request.order_key or request.target or request.is_pinned
+            request.order_key
+            or request.target
+            or request.is_pinned
+            or isinstance(request, Cancellation)
         ):
             self._order.append(request)
         if not request.table_id and request.table and not self.tables.resolve(request):
@@ -267,6 +291,8 @@ class ClientSession(PendingRequests):
         if isinstance(request, Put) and self._keep_order(request):
             return
         connection = self.routes.choose(request, self.io.now)
+        if self.io.now < self._partial_reads.active_until and _may_use_offer(request):
+            connection = self._partial_reads.choose_accepted(request, self.io.now) or connection
         if connection is None and request.failures.tried:
             # Every node has been tried, so clear the list and try the nodes again.
             request.failures.tried = []
@@ -322,9 +348,23 @@ class ClientSession(PendingRequests):
     def _keep_order(self, put: Put[Any]) -> bool:
         """Send or block a write behind an earlier one. Return False if it can be routed freely."""
         earlier, now = put.earlier, self.io.now
+        if self._doubts.by_key and self._cancel_earlier_writes(put):
+            return True
+        if self._order.abandoned_until:
+            until = self._order.abandoned_until.get(put.order_key, 0)
+            if until > now:
+                self._park(put, State.BLOCKED, until)
+                return True
         if earlier is None:
             return False
         connection = connection_to_follow(put, earlier, now)
+        if connection is None and must_wait(put, earlier, now):
+            self._park(put, State.BLOCKED, now + RECHECK_US)
+            return True
+        put.may_pass = connection is None or earlier.may_pass
+        if put.may_pass and (until := overtake(put, connection is not None, now)):
+            self._park(put, State.BLOCKED, min(until, now + RECHECK_US))
+            return True
         if connection is not None:
             put.is_concurrent = False
             put.to_owner = earlier.to_owner
@@ -332,11 +372,34 @@ class ClientSession(PendingRequests):
             for write in (earlier, put):
                 if write.retries_by_default and put.state is SENT:
                     write.repeatable = False
-        elif must_wait(put, earlier, now):
-            self._park(put, State.BLOCKED, now + RECHECK_US)
-        else:
-            put.is_concurrent = True
+            return True
+        put.is_concurrent = True
+        return False
+
+    def _cancel_earlier_writes(self, put: Put[Any]) -> bool:
+        """Block or fail a write while earlier ones are in doubt. Return False if none is."""
+        now = self.io.now
+        doubts = self._doubts.before(put, now)
+        if doubts is None:
             return False
+        last = doubts.cancellation
+        if (
+            last is not None
+            and last.requested_by == put.sequence
+            and (error := last.error_for_next_write)
+        ):
+            doubts.cancellation = None
+            if isinstance(error, UnknownTable) and self.tables.may_retry_unknown_table(put):
+                self.dispatch(put)
+            else:
+                self.fail_request(put, error)
+            return True
+        self._park(put, State.BLOCKED, now + RECHECK_US)
+        if put.earlier is None and (last is None or last.done):
+            doubts.cancellation = cancellation = Cancellation(put, doubts.counters[0])
+            cancellation.timeout = max(put.deadline - now, 1)
+            cancellation.on_done = partial(self._order.unblock, put)
+            self.submit(cancellation)
         return True
 
     def _send_ready(self) -> None:
@@ -371,6 +434,9 @@ class ClientSession(PendingRequests):
 
     def _send(self, request: Request[Any], connection: NodeConnection) -> None:
         now = self.io.now
+        if isinstance(request, Put) and request.is_overtaken:
+            self.fail_request(request, Overloaded(OVERTAKEN))
+            return
         if connection.probed_at or (
             not connection.awaiting_since and now - connection.last_received_at >= IDLE_AFTER_US
         ):
@@ -449,6 +515,8 @@ class ClientSession(PendingRequests):
         """Decide whether a put may move after this attempt, and give the attempt its deadline."""
         if put.retries_by_default and not put.is_pinned:
             put.repeatable = True
+        put.yields = can_yield(put, connection)
+        put.has_one_connection = self._policy.has_one_connection(put, connection)
         put.expire_after(attempt_lifetime(put, connection, self.io.now), connection)
         if put.later is not None:
             self._order.unblock(put.later)
@@ -566,15 +634,21 @@ class ClientSession(PendingRequests):
     def _note_quorum(
         self, request: Request[Any], connection: NodeConnection, payload: bytes
     ) -> None:
-        """Tell ``own_writes.py`` about a successful get or put that reached few replicas."""
+        """Tell ``own_writes.py`` and ``hinted_writes.py`` which nodes a get or put has reached."""
         routes = self.routes
         replicas = replica_count(payload)
         if request.is_write:
+            if payload[0] == PUT_OK and lacks_owners(payload):
+                holder = routes.ready_connection(coordinator_of(payload)) or connection
+                routes.hinted_writes.on_written(request, holder, self.io.now)
             lacking = routes.n - replicas
             if lacking >= routes.own_writes.lowest_r:
                 routes.own_writes.on_written(request, connection, lacking, self.io.now)
-        elif 0 < 2 * replicas <= routes.n and request.table_id not in routes.atomic:
+            return
+        if 0 < 2 * replicas <= routes.n and request.table_id not in routes.atomic:
             routes.own_writes.note_read_quorum(request.table_id, replicas)
+        if routes.hinted_writes.is_active(self.io.now) and not frame_flags(payload) & INEXACT:
+            routes.hinted_writes.on_read(request, connection, self.io.now)
 
     def _on_other_response(self, connection: NodeConnection, payload: bytes) -> None:
         """Handle a response that is late, reports a failure, or is a control message."""
@@ -632,10 +706,18 @@ class ClientSession(PendingRequests):
         else:
             self._unregister_answered(request, connection)
         if message is not None:
-            self.tables.learn_from(message)
-            # A topology update may cause this connection to be closed.
-            self.updates.learn_from(message)
+            self._learn_from(request, connection, message)
         request.finish(result)
+
+    def _learn_from(
+        self, request: Request[Any], connection: NodeConnection, message: ClientAnswer
+    ) -> None:
+        """Take what a successful control response says about tables, nodes and the topology."""
+        if isinstance(message, KeysAnswer) and not (message.start or message.flags & INEXACT):
+            self.routes.hinted_writes.on_read(request, connection, self.io.now)
+        self.tables.learn_from(message)
+        # A topology update may cause this connection to be closed.
+        self.updates.learn_from(message)
 
     def _note_missing_quorum(self, connection: NodeConnection, offer: int) -> None:
         if offer:
@@ -687,6 +769,8 @@ class ClientSession(PendingRequests):
         elif code == QUORUM_NOT_MET and message is None:
             self._partial_reads.on_refusal(request, connection, offer_of(payload), self.io.now)
             self._open_wanted()
+            if request.is_write and lacks_quorum(code, text):
+                request.own_failures().without_quorum.add(connection)
         if not is_late:
             connection.on_answered(request, self.io.now)
         if request.state is State.SETTLING:
@@ -696,6 +780,8 @@ class ClientSession(PendingRequests):
             request.in_doubt |= is_late  # Another node may still apply the request.
             self._on_internal_error(request, payload, message)
         elif not request.is_write and self._ends_read(request, connection, code, text):
+            if not self.routes.is_bound_to(request, connection, self.io.now):
+                self.routes.note_outage(request, self.io.now)
             self.fail_request(request, error_of(code, text))
         elif not is_late or request.is_only_with(connection):
             self._on_failure(request, connection, payload, message)
@@ -722,6 +808,11 @@ class ClientSession(PendingRequests):
             failures.without_quorum.discard(connection)
             return False
         failures.without_quorum.add(connection)
+        is_bound = self.routes.is_bound_to(read, connection, now)
+        if (is_bound and not is_fencing_refusal(text)) or self._partial_reads.is_hopeless(
+            read, now
+        ):
+            return True
         if not self._policy.is_refused_by_all(read) or self._partial_reads.best_offers(read, now):
             return False
         if not failures.give_up_at:
@@ -809,12 +900,23 @@ class ClientSession(PendingRequests):
         if is_unknown:
             request.in_doubt, request.own_failures().doubt_reason = True, text
             self._retry(request, connection, Setback.UNKNOWN, OutcomeUnknown(text, request.put_id))
+        elif code == CONFLICT and request.is_checked_by_timestamp and self._awaits_attempt(request):
+            # That attempt has probably been refused too, and then the conflict is certain.
+            request.mark_unsent()
+            self._retry(request, connection, Setback.SHED, error_of(code, text))
         elif code == CONFLICT and isinstance(request, Put):
             # A conflict is final for all attempts of the put, including those still in flight.
             request.fail(decode_conflict(payload, request.codec, request.partition_key))
             self._forget(request)
         else:
             self._on_refused(request, connection, code, text, wait_ms)
+
+    def _awaits_attempt(self, request: Request[Any]) -> bool:
+        """Return whether a responsive node has yet to answer an abandoned attempt."""
+        return any(
+            other.in_flight.get(number) is request and not is_silent(other, self.io.now)
+            for other, number in request.failures.numbers.items()
+        )
 
     def _on_refused(
         self,
@@ -870,7 +972,8 @@ class ClientSession(PendingRequests):
         if action is Action.MOVE or request.is_pinned:
             failures.tried.append(connection)
         if action is Action.MOVE and is_refusal:
-            self._park(request, State.FAILING_OVER, now + FAILOVER_WAIT_US)
+            wait = OVERDUE_AFTER_US if self.routes.is_in_outage(request, now) else FAILOVER_WAIT_US
+            self._park(request, State.FAILING_OVER, now + wait)
             self._resume(request, now)
             return
         self.observer.on_retry(request, connection, setback.value)
@@ -903,6 +1006,8 @@ class ClientSession(PendingRequests):
         other = self.routes.choose(request, now)
         if other in request.failures.tried and other not in request.failures.timed_out:
             other = None
+        if request.failures.without_quorum and self._partial_reads.is_hopeless(request, now):
+            other = None
         offers = self._partial_reads.best_offers(request, now)
         is_last_resort = bool(offers) and not self._partial_reads.has_alternative(request, now)
         if is_last_resort or (offers and other is not None and other.is_overdue(now)):
@@ -922,7 +1027,7 @@ class ClientSession(PendingRequests):
                     request, request.failures.tried[-1], type(request.failures.refusal).__name__
                 )
             self._send(request, other)
-        elif now < request.state_until and self.routes.may_be_reached(request):
+        elif now < request.state_until and self.routes.may_be_reached(request, now):
             self._park(request, State.FAILING_OVER, request.state_until)
         elif request.failures.may_succeed_soon and request.deadline - now > 2 * START_POLL_US:
             request.failures.may_succeed_soon = False
@@ -930,6 +1035,8 @@ class ClientSession(PendingRequests):
             self._park(request, State.PAUSED, now + START_POLL_US)
         else:
             assert request.failures.refusal is not None
+            if request.failures.without_quorum:
+                self.routes.note_outage(request, now)
             self.fail_request(request, request.failures.refusal)
 
     def _handle_clock_jump(self, request: Request[Any], connection: NodeConnection) -> bool:
@@ -1048,6 +1155,8 @@ class ClientSession(PendingRequests):
         else:
             connection = request.connection
             until = self._late.repeat_time(request, connection, now)
+            if now >= until and self.routes.is_bound_to(request, connection, now):
+                until = now + RECHECK_US
             if now < until:
                 self._schedule_check(request, min(until, request.deadline))
             else:

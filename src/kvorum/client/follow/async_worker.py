@@ -31,6 +31,7 @@ from kvorum.client.runtime.call_deadline import CallDeadline
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadRequest,
+    ChangesLost,
     Conflict,
     KvorumError,
     OutcomeUnknown,
@@ -135,6 +136,8 @@ class AsyncWorker(Generic[V]):
         self.slow_key: RecordKey | None = None
         self._slow_lease_us = 0
         self._stored_keys = 0  # The number of keys in the stored lease.
+        self._stored_index = 0  # The index in the last lease that this worker has written.
+        self._footprint = self._stored_footprint = b""  # ``features/follow/receipt_losses.py``
         self._index = 0
         self._skip_before = 0
         # The open keys. The unconfirmed ones are delivered again by the next batch, whatever their
@@ -201,6 +204,8 @@ class AsyncWorker(Generic[V]):
                 is_last = deadline is not None and deadline <= runtime.now() + LONG_POLL.us
                 is_repeated = self.is_endless or not is_last
                 answer = await self._poll(min(limit, CANDIDATES_MAX), deadline, is_repeated)
+                if not self.is_active:
+                    continue
                 index = self._index
                 changes = await self._open_batch(answer, limit)
             except RETRYABLE as error:
@@ -317,7 +322,7 @@ class AsyncWorker(Generic[V]):
         """Create the consumer in a state in which workers must pass ``anew``."""
         await self.open()
         context = (await self._read_lease()).context
-        await self._run(requests.make_lease_put(self._opened, Lease(is_restored=True), context))
+        await self._run(requests.make_lease_put(self._opened, Lease(must_start_anew=True), context))
 
     async def _look_up(self, create: bool) -> ConsumerAnswer:
         """Ask the voters for the consumer or, without them, any node that knows it."""
@@ -346,14 +351,15 @@ class AsyncWorker(Generic[V]):
         """Take the lease with its open keys, unless another worker holds it."""
         found = await self._read_lease()
         self._may_be_dropped = False
+        has_receipts = not found and (await self._ask(1, 0)).has_receipts
+        if has_receipts:
+            found = await self._read_lease()  # Another worker may have begun in the meantime.
         lease = decode_lease(found) or Lease(skip_before=self._created * self._skip_existing)
-        if lease.is_restored:
-            raise BadRequest(
-                f"table {self.table!r} was restored from a backup, so the consumer {self.name!r} "
-                "may have received changes that no longer exist. Delete the data that the "
-                "consumer has built from the table. Then start the consumer once with anew=True "
-                "(--anew) to receive all keys again"
-            )
+        if lease.must_start_anew:
+            raise self._loss_error(lease.loss or "the table was restored from a backup")
+        if (has_receipts and not found) or lease.index < self._stored_index:
+            await self._stop_after_loss("the consumer's lease has lost writes", found.context)
+            return False
         if self.slow_key not in lease.open_keys:
             self.slow_key = None
         now = self._read_at = self._takeover_at = self.runtime.now()
@@ -365,10 +371,33 @@ class AsyncWorker(Generic[V]):
             self._takeover_at = now + left_us
             return False
         self._index = max(self._index, lease.index)
-        self._skip_before = lease.skip_before
+        self._skip_before, self._footprint = lease.skip_before, lease.footprint
         self._adopt_open_keys(lease)
         self.is_active = await self._write_lease(self._id)
         return self.is_active
+
+    async def _stop_after_loss(self, loss: str, context: bytes) -> None:
+        """Raise ``ChangesLost``, and make later workers raise it too, because evidence can fade.
+
+        If the lease has changed since ``context``, the evidence may be outdated. The worker then
+        only gives up the lease, and judges again when it has taken the current one.
+        """
+        self._give_up_lease()
+        lease = Lease(must_start_anew=True, loss=loss)
+        try:
+            await self._run(requests.make_lease_put(self._opened, lease, context))
+        except Conflict:
+            self._takeover_at = self.runtime.now()
+        else:
+            raise self._loss_error(loss)
+
+    def _loss_error(self, loss: str) -> ChangesLost:
+        return ChangesLost(
+            f"{loss}, so the consumer {self.name!r} of table {self.table!r} may have received "
+            "changes that will never be corrected. Delete the data that the consumer has built "
+            "from the table. Then start the consumer once with anew=True (--anew) to receive all "
+            "keys again"
+        )
 
     async def _wait_for_lease(self, deadline: int | None) -> None:
         """Wait until the other worker's lease is written or has ended, or until the deadline."""
@@ -394,6 +423,7 @@ class AsyncWorker(Generic[V]):
         is_slow = self.slow_key in self._unconfirmed
         duration = self._slow_lease_us if is_slow else self._lease_us
         lease = Lease(holder, wall + duration, duration, self._index, keys, self._skip_before)
+        lease.footprint = self._footprint
         while True:
             try:
                 put = requests.make_lease_put(self._opened, lease, self._context)
@@ -401,7 +431,11 @@ class AsyncWorker(Generic[V]):
                 break
             except Conflict as conflict:
                 current = decode_lease(conflict.found)
-                if current is None or current.holder != self._id:
+                if (
+                    current is None
+                    or current.holder != self._id
+                    or current.index < self._stored_index
+                ):
                     if self.is_active:
                         self.logger.warning(
                             "another worker has taken over consumer %r of table %r; if handling "
@@ -415,6 +449,7 @@ class AsyncWorker(Generic[V]):
                 self._context = conflict.found.context
         self._renewed_at, self._receipt_deadline = began_at, wall + RECEIPT_WINDOW_US
         self._stored_keys, self._stored_duration = len(keys), duration
+        self._stored_index, self._stored_footprint = lease.index, lease.footprint
         if not is_slow:
             self.slow_key = None
         return True
@@ -442,11 +477,25 @@ class AsyncWorker(Generic[V]):
             wait = min(wait, CLOSE_DELAY_US)
         if deadline is not None:
             wait = min(wait, deadline - now)
-        return await self._ask(limit, 0 if self._unconfirmed else max(0, wait), is_repeated)
+        wait = 0 if self._unconfirmed else max(0, wait)
+        answer = await self._ask(limit, wait, is_repeated, confirms_end=not is_repeated)
+        if answer.loss:
+            await self._stop_after_loss(answer.loss, self._context)
+        self._footprint = answer.footprint or self._footprint
+        return answer
 
-    async def _ask(self, limit: int, wait: int, is_repeated: bool = False) -> CandidatesAnswer:
+    async def _ask(
+        self, limit: int, wait: int, is_repeated: bool = False, confirms_end: bool = False
+    ) -> CandidatesAnswer:
         request = requests.make_candidates_request(
-            self._opened, limit, wait, self.runtime.timeout_us, self.node, is_repeated
+            self._opened,
+            limit,
+            wait,
+            self.runtime.timeout_us,
+            self.node,
+            self._footprint,
+            is_repeated,
+            confirms_end,
         )
         answer: CandidatesAnswer = await self._run(request)
         self._wall_offset = answer.wall - self.runtime.lease_now()
@@ -454,8 +503,6 @@ class AsyncWorker(Generic[V]):
 
     async def _open_batch(self, answer: CandidatesAnswer, limit: int) -> list[LatestChange[V]]:
         """Read the open keys and the candidates, and write those to be delivered into the lease."""
-        if not self.is_active:
-            return []
         existing = {(key, sort_key): digest for key, sort_key, digest in answer.candidates}
         states = await self._read(self._choose_keys(existing, limit), existing)
         due = {
@@ -475,7 +522,8 @@ class AsyncWorker(Generic[V]):
             self._index = max(self._index + 1, highest + 1, self._wall() // 1000)
         self._unconfirmed.update((key, None) for key, _ in batch)
         open_keys = len(self._unconfirmed) + len(self._confirmed)
-        must_write = due or has_skipped_all or self.is_renewal_due or open_keys != self._stored_keys
+        has_changed = open_keys != self._stored_keys or self._footprint != self._stored_footprint
+        must_write = due or has_skipped_all or self.is_renewal_due or has_changed
         if must_write and not await self.renew():
             return []
         # Skipped keys need not be in the lease, because nothing is delivered for them.

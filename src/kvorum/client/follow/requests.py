@@ -40,8 +40,10 @@ class Lease(msgspec.Struct, array_like=True):
     open_keys: list[RecordKey] = []  # Keys that may have been delivered without a receipt.
     # While ``skip_existing`` is in progress, the consumer's creation time, and otherwise 0.
     skip_before: int = 0
-    # The consumer comes from a backup, and has to start from the beginning.
-    is_restored: bool = False
+    # Whether the consumer has to start from the beginning, because of a restore or of ``loss``.
+    must_start_anew: bool = False
+    footprint: bytes = b""  # The disks and regions that have the receipts. Only nodes decode it.
+    loss: str = ""  # Why receipts may have been lost.
 
 
 def decode_lease(found: Found[bytes]) -> Lease | None:
@@ -112,14 +114,23 @@ def _slow(query: Any, table: str) -> ControlRequest[ConsumerAnswer]:
 
 
 def make_candidates_request(
-    consumer: ConsumerId, limit: int, wait: int, timeout: int, node: ServingNode, is_repeated: bool
+    consumer: ConsumerId,
+    limit: int,
+    wait: int,
+    timeout: int,
+    node: ServingNode,
+    footprint: bytes,
+    is_repeated: bool,
+    confirms_end: bool,
 ) -> ControlRequest[CandidatesAnswer]:
     """Return the request for keys that await delivery, waiting up to ``wait`` microseconds.
 
     ``is_repeated`` promises that an empty response will not be taken for the end of the changes.
+    With ``confirms_end``, an empty response reflects all acknowledged writes.
     """
     query = CandidatesQuery(0, consumer.receipts_table, limit, -(-wait // 1000))
     query.may_skip = is_repeated and node.is_kept
+    query.confirms_end, query.footprint = confirms_end, footprint
     request = ConsumerPoll(query, CandidatesAnswer, "", node)
     request.hedge_delay_us = wait + OVERTIME.us
     request.timeout = request.hedge_delay_us + timeout

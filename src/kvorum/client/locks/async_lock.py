@@ -33,9 +33,9 @@ OTHER_OBJECT: Final = (
 )
 
 
-def _warn_if_held(lease: AsyncLease | None, message: str) -> None:
+def _warn_if_held(runtime: AsyncRuntime, lease: AsyncLease | None, message: str) -> None:
     # This is not a Python warning, which a filter could turn into an exception.
-    if lease is not None and lease.remaining_us:
+    if lease is not None and not runtime.has_outlived_cluster() and lease.remaining_us:
         logger.warning(message, lease.key)
 
 
@@ -262,7 +262,7 @@ class AsyncLock:
         caller, previous = AsyncRenewal.caller(), self._holding
         if previous is not None and previous.reminder.detach() and previous.owner is not caller:
             self._displaced[previous.owner] = previous.lease
-        reminder = weakref.finalize(self, _warn_if_held, lease, FORGOTTEN)
+        reminder = weakref.finalize(self, _warn_if_held, self._runtime, lease, FORGOTTEN)
         reminder.atexit = False
         self._holding = _Holding(lease, turn, os.getpid(), caller, is_block, reminder)
         self._runtime.lock_leases[self._table, self.name] = lease
@@ -273,7 +273,8 @@ class AsyncLock:
         if displaced := self._displaced.pop(AsyncRenewal.caller(), None):
             displaced.check()
         if holding is None or not holding.reminder.detach():
-            _warn_if_held(self._runtime.lock_leases.get((self._table, self.name)), OTHER_OBJECT)
+            lease = self._runtime.lock_leases.get((self._table, self.name))
+            _warn_if_held(self._runtime, lease, OTHER_OBJECT)
             return
         try:
             await holding.lease.release()

@@ -5,7 +5,7 @@ which tells only the first of them about a release (``features/locks/lock_line.p
 waits at another node, or does not wait at all, could still be faster again and again. So after a
 while, the first waiter adds itself to a queue in the record. A release then names it as the holder
 for a short time. That grants nothing until the waiter has written the record itself, but it keeps
-others out, also older clients.
+others out.
 
 A client that takes the lease over from a dead holder or waiter discards the queue, because the
 other waiters may have died too. The waiters that are alive join the queue again.

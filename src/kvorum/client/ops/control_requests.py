@@ -56,7 +56,7 @@ from kvorum.wire.messages import (
 from kvorum.wire.messages.base import ClientAnswer, ClientRequest
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
-from kvorum.wire.messages.layout import LayoutChange, LayoutChangeAccepted
+from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
     JoinQuery,
@@ -118,6 +118,11 @@ class ControlRequest(Request[Answer]):
     def is_long_poll(self) -> bool:
         query: ClientRequest = self.query
         return query.is_long_poll
+
+    @property
+    @override
+    def lists_keys(self) -> bool:
+        return isinstance(self.query, KeysQuery)
 
     @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
@@ -333,10 +338,6 @@ def make_discard_aside(member: int, copies: Iterable[AsideCopy]) -> ControlReque
 
 def make_clear_rollback(member: int) -> ControlRequest[RollbackCleared]:
     return ControlRequest(RollbackClear(0), RollbackCleared, target=member)
-
-
-def make_layout_change(member: int, layout: str) -> ControlRequest[LayoutChangeAccepted]:
-    return ControlRequest(LayoutChange(0, layout), LayoutChangeAccepted, target=member)
 
 
 def make_trace_request(

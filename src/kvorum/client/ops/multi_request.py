@@ -7,7 +7,6 @@ the waiting, so the same code serves the blocking client and the asyncio client.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
@@ -15,9 +14,11 @@ from msgspec.structs import replace
 from kvorum.base.backoff import doubled_pause_us
 from kvorum.client.arguments import (
     BYTES,
+    CURRENT_VALUES,
     DEFAULT_ATTEMPTS,
     TABLE_DEFAULTS,
     Codec,
+    Delete,
     Merge,
     PutOptions,
     V,
@@ -33,7 +34,9 @@ from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.results import Found, Stored, after_read, live_versions
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Throttled
-from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, READ_FIRST
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.record import Value
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, LWW, NO_EXPIRY, READ_FIRST, TABLE_TTL_FIRST
 
 WINDOW: Final = 256  # The maximum number of requests in flight.
 # Requests are submitted in batches of at least ``WINDOW`` divided by this number.
@@ -59,7 +62,16 @@ RESERVE_ROUNDS: Final = 2
 LARGE_VALUE_BYTES: Final = 16 << 10
 SLOW_LINK_US_PER_BYTE: Final = 8
 
+RETURNED_NONE: Final = (
+    "the function of update() returned None; nothing was written. Return the new value, or "
+    "kvorum.DELETE to delete the key"
+)
+
 T = TypeVar("T")
+
+
+def _timestamp_of(read: tuple[Value, object]) -> int:
+    return read[0].clock
 
 
 class Update(Generic[V]):
@@ -67,6 +79,9 @@ class Update(Generic[V]):
 
     The client runs ``request`` and calls ``advance``, and repeats this until ``advance`` returns
     False.
+
+    In atomic and last-write-wins tables the put is conditional, and a conflict starts a new round.
+    In any table, so does the expiry of a value whose lifetime the put would inherit.
 
     A put with an unknown outcome may have been applied and then replaced, so ``merge`` is not
     called again. The same put is resent instead, and the session remembers its id until the update
@@ -80,7 +95,7 @@ class Update(Generic[V]):
         merge: Merge[V],
         options: PutOptions,
         attempts: Given,
-        keep_ttl: bool = False,
+        keep_ttl: bool | None = None,
     ) -> None:
         # Without an explicit limit, all attempts share the client's timeout, and conflicts are
         # retried until it ends. Otherwise each attempt has a timeout of its own.
@@ -97,7 +112,8 @@ class Update(Generic[V]):
         self.puts: list[Put[Any]] = []
         self._put_in_doubt: Put[V] | None = None  # The last put, if its outcome is unknown.
         self._found: Found[V] | None = None  # The versions that the last put replaces.
-        self._get = get  # The update's first get request. Later reads are made with copies of it.
+        # The update's first get request. Later reads are made with copies of it.
+        self._get = get.for_update(options.w)
         self.request: Get[V] | Put[V] = get
 
     def advance(self, is_in_time: bool = True, has_time_left: bool = True) -> bool:
@@ -159,22 +175,41 @@ class Update(Generic[V]):
         self._found = found
         table, key, sort_key = request.table, request.partition_key, request.sort_key
         context = found.context
-        merged = self._merge(found.values)
+        values, versions, codec = found.values, live_versions(found), request.codec
+        # The values of a set or map do not correspond to its versions, and its put is refused.
+        newest_first = sorted(zip(versions, values, strict=False), key=_timestamp_of, reverse=True)
+        read = [] if found.resolution in (Resolution.SET, Resolution.MAP) else newest_first
+        with_undecoded = codec._undecoded_parts([(one.data, value) for one, value in read])
+        merged = self._merge(values)
         write: Put[V]
         if merged is None:
+            raise BadRequest(RETURNED_NONE)
+        if isinstance(merged, Delete):
             options = replace(self._options, ttl=0, content_type=b"")
             write = make_delete(table, key, context, sort_key, options)
         else:
-            options = self._options
-            if self._keep_ttl and found:
-                ends = [version.expiry for version in live_versions(found)]
-                options = replace(
-                    options, ttl=ABSOLUTE_EXPIRY + max(ends) if all(ends) else NO_EXPIRY
-                )
-            write = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
+            options = self._options_for(versions)
+            write = make_put(table, key, merged, context, sort_key, options, 0, codec)
+            write.value = with_undecoded(write.value, merged)
+            is_inherited = options is not self._options and options.ttl != NO_EXPIRY
+            write.keeps_expiry = is_inherited and found.resolution is not Resolution.ATOMIC
+        if found._flags & LWW:
+            write.flags |= READ_FIRST  # Together with a context, this makes the put conditional.
         write.held = True
         self.puts.append(write)
         self.request = write
+
+    def _options_for(self, replaced: list[Value]) -> PutOptions:
+        """Return the options of the put, with the lifetime that it inherits from these values."""
+        options, ends = self._options, [version.expiry for version in replaced]
+        if not ends:
+            return options
+        kept = ABSOLUTE_EXPIRY + max(ends) if all(ends) else NO_EXPIRY
+        if self._keep_ttl:
+            return replace(options, ttl=kept)
+        if self._keep_ttl is None and not options.ttl and kept != NO_EXPIRY:
+            return replace(options, ttl=TABLE_TTL_FIRST + kept)
+        return options
 
     def outcome(self) -> Stored[V]:
         request = self.request
@@ -184,8 +219,8 @@ class Update(Generic[V]):
             limit = "timeout_seconds of the client" if self.has_one_timeout else "attempts"
             raise Conflict(
                 f"{request.error}. update() gave up after {self._conflicts} conflicting "
-                f"write(s): try again, or raise {limit}. If the value is a number, use add() "
-                "instead",
+                f"write(s): try again, or raise {limit}. For a number, use add() in an atomic "
+                "table instead",
                 request.error.found,
             )
         if isinstance(request, Get):
@@ -246,7 +281,8 @@ class Pipeline(Generic[T]):
 
     The client submits the requests that ``refill`` yields, waits until some have finished, and
     repeats this until ``finished`` is true. An item with invalid arguments counts as a refused
-    request.
+    request. Writes of one key can be in flight together, because the session keeps them in order
+    (``client/core/key_order.py``).
 
     The bytes in flight are limited too. A put counts with the size of its value. The size of a
     get's response is estimated as the largest recent response, and this estimate decays by a
@@ -272,10 +308,6 @@ class Pipeline(Generic[T]):
         # Whether ``refill`` has done nothing, so that the caller can resend throttled requests.
         self.is_throttled = False
         self._gets = 0  # The number of unfinished gets.
-        # A request that is held back until an earlier write of the same key has finished.
-        self._next: Request[Any] | KvorumError | None = None
-        # The keys that have an unfinished ``set``, which is a put that first reads the key.
-        self._replaced: set[tuple[bytes, bytes]] = set()
         self._answer_bytes = ASSUMED_RESPONSE_BYTES
         self._window_bytes = WINDOW_BYTES
 
@@ -306,20 +338,11 @@ class Pipeline(Generic[T]):
             and len(self._open) < window
             and size + self._gets * self._answer_bytes < self._window_bytes
         ):
-            candidate = self._next or next(self._source, None)
-            self._next = None
+            candidate = next(self._source, None)
             if candidate is None:
                 self._exhausted = True
                 break
-            if isinstance(candidate, Put) and candidate.flags & READ_FIRST:
-                # Do not run two ``set`` calls for one key at once. Neither call would replace the
-                # other's value, so both values would remain as siblings.
-                record_key = (candidate.partition_key, candidate.sort_key)
-                if record_key in self._replaced:
-                    self._next = candidate
-                    break
-                self._replaced.add(record_key)
-            elif isinstance(candidate, KvorumError):
+            if isinstance(candidate, KvorumError):
                 self._results.append(candidate)
                 continue
             request: Request[Any] = candidate
@@ -338,10 +361,9 @@ class Pipeline(Generic[T]):
             yield batch
 
     def _fail_unsent(self, error: KvorumError) -> None:
-        held_back = [] if self._next is None else [self._next]
-        for item in chain(held_back, self._source):
+        for item in self._source:
             self._results.append(item if isinstance(item, KvorumError) else error)
-        self._next, self._exhausted = None, True
+        self._exhausted = True
 
     def _take_results(self, now: int, done: list[bool]) -> int:
         """Collect the results of finished requests, to free their memory.
@@ -361,9 +383,7 @@ class Pipeline(Generic[T]):
                 del self._open[index]
                 if error is not None:
                     failed.append(request)
-                if isinstance(request, Put):
-                    self._replaced.discard((request.partition_key, request.sort_key))
-                elif isinstance(request, Get):
+                if isinstance(request, Get):
                     self._gets -= 1
                     if error is None:
                         self._answer_bytes -= self._answer_bytes >> 2
@@ -455,7 +475,8 @@ def puts_of(
                 )
             given, value = item[0], item[1]
             key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
-            context = item[2] if len(item) == 3 else None
+            # ``flags`` has ``READ_FIRST`` for ``set_many``, and is 0 for ``put_many``.
+            context = item[2] if len(item) == 3 else None if flags else CURRENT_VALUES
             # With a context, the put replaces the versions in it, and not all that a read finds.
             item_flags = 0 if context else flags
             put = make_put(table, key, value, context, sort_key, options, item_flags, codec)

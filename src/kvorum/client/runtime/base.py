@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from abc import ABC, abstractmethod
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 from weakref import WeakValueDictionary
 
@@ -19,18 +19,18 @@ from kvorum.base.overrides import override
 from kvorum.client.locks.observed_versions import ObservedVersions
 from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.results import NOT_PICKLABLE
-from kvorum.client.runtime.turns import Signal
+from kvorum.client.runtime.turns import Signal, Turn, Turns
 from kvorum.errors import Overloaded
 from kvorum.model.cluster.regions import view_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
     from threading import Event
 
     from kvorum.client.core.routing import Routes
     from kvorum.client.core.session import ClientSession
+    from kvorum.client.earlier_states import EarlierStates
     from kvorum.client.ops.requests import Put
-    from kvorum.client.runtime.turns import Turns
     from kvorum.model.cluster.topology import Topology
     from kvorum.wire.messages import Message
 
@@ -67,10 +67,27 @@ class BaseRuntime(ABC):
         self.unsent_set_changes: WeakValueDictionary[tuple[str, bytes, bytes], Turns] = (
             WeakValueDictionary()
         )
+        # The ranges and listings that are being iterated (``earlier_states.py``).
+        self.iterators: dict[EarlierStates, None] = {}
+        # For each table, the asyncio calls whose writes wait for the reads of earlier states.
+        self.waiting_writes: dict[str, Turns] = {}
+
+    @contextmanager
+    def iterating(self, iterator: EarlierStates) -> Iterator[None]:
+        """Keep an iterator from meeting the writes that this client makes within the block."""
+        self.iterators[iterator] = None
+        try:
+            yield
+        finally:
+            del self.iterators[iterator]
 
     @abstractmethod
     def session(self) -> ClientSession:
         """Return the session of a client that is connected."""
+
+    def has_outlived_cluster(self) -> bool:
+        """Hook: return whether the client belongs to a simulated cluster that has ended."""
+        return False
 
     @property
     def routes(self) -> Routes:
@@ -153,6 +170,10 @@ class Pauses(BaseRuntime):
         """Do not wait, because ``changes()`` returns only when the feed has started."""
         return timeout_us
 
+    def _turn_to_write(self, table: str) -> Turn:
+        """Return a turn that has come, because the writes of different threads have no order."""
+        return Turns().join()
+
 
 class AsyncPauses(BaseRuntime):
     """Waits in the event loop.
@@ -189,6 +210,17 @@ class AsyncPauses(BaseRuntime):
         finally:
             if timer is not None:
                 timer.cancel()
+
+    @contextmanager
+    def _turn_to_write(self, table: str) -> Iterator[Turn]:
+        """Queue a call, so that its writes do not overtake those of a task that reads first."""
+        turns = self.waiting_writes.setdefault(table, Turns(are_instant=True))
+        try:
+            with turns.join() as turn:
+                yield turn
+        finally:
+            if not turns.queue:
+                del self.waiting_writes[table]
 
     async def _wait_for_feeds(self, timeout_us: int) -> int:
         """Wait for the change feeds that are starting, and return what is left of a timeout."""

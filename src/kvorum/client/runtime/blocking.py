@@ -175,6 +175,8 @@ class BlockingRuntime(Runtime):
 
     @override
     def run(self, request: Request[T]) -> T:
+        if self.iterators:
+            self._read_earlier_states([request])
         caller = threading.get_ident()
         driver = self._driver
         # The first check of ``_driver_for`` is repeated here to save a call on the hot path.

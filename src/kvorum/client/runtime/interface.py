@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any, TypeVar
 
 from kvorum.client.arguments import V
@@ -53,10 +54,48 @@ class Runtime(Pauses):
         """Run one request, and return its result or raise its error."""
         if self.starting_feeds:
             request.timeout = self._wait_for_feeds(request.timeout or self.timeout_us)
+        if self.iterators or self.waiting_writes:
+            self._read_earlier_states([request])
         call = self.new_call()
         self.submit([request], call)
         self.wait(call, [request])
         return request.outcome()
+
+    def _read_earlier_states(self, batch: list[Any]) -> None:
+        """Read what open iterators need to know before the writes in ``batch`` are sent.
+
+        That uses at most half of a write's timeout. The caller must submit the batch without
+        awaiting anything else first.
+        """
+        puts = [request for request in batch if isinstance(request, requests.Put)]
+        if not puts:
+            return
+        topology = self.routes.topology
+        assert topology is not None
+        reads = [
+            read
+            for iterator in list(self.iterators)
+            for read in iterator.reads_before(puts, topology.hash_key)
+        ]
+        if not reads and puts[0].table not in self.waiting_writes:
+            return
+        began = self.now()
+        deadline = began + (puts[0].timeout or self.timeout_us) // 2
+        with self._turn_to_write(puts[0].table) as turn:
+            while reads:
+                for read in reads:
+                    read.request.timeout = max(1, deadline - self.now())
+                results = self.run_many(
+                    [read.request for read in reads], True, waits_for_limits=True
+                )
+                reads = [
+                    further
+                    for read, result in zip(reads, results, strict=True)
+                    for further in read.iterator.keep_state(read, result)
+                ]
+            self.wait_for(turn, None)
+        for put in puts:
+            put.timeout = max(1, (put.timeout or self.timeout_us) - (self.now() - began))
 
     def run_many(
         self,
@@ -81,19 +120,25 @@ class Runtime(Pauses):
         pipeline = multi_request.Pipeline(batch, window, self.bulk_window, outage)
         call = self.new_call()
         while not pipeline.finished:
-            for part in pipeline.refill(self.now(), waits_for_limits):
-                self.submit(part, call)
+            self._submit_parts(pipeline.refill(self.now(), waits_for_limits), call)
             if pipeline.is_throttled:
                 call.enough = 0
                 self.wait(call, pipeline.open_requests())
                 waits_for_limits = self._resend_throttled(pipeline.open_requests())
                 call = self.new_call()
-                for part in pipeline.refill(self.now()):
-                    self.submit(part, call)
+                self._submit_parts(pipeline.refill(self.now()), call)
             call.enough = call.open // 2
             self.wait(call, pipeline.open_requests())
         results = pipeline.results()
         return results if return_exceptions else multi_request.all_succeeded(results)
+
+    def _submit_parts(self, parts: Iterator[list[Any]], call: Call) -> None:
+        """Submit the next requests of a pipeline. Producing them can start an iterator."""
+        for part in parts:
+            if self.iterators or self.waiting_writes:
+                part.extend(chain.from_iterable(parts))  # One round of reads serves them all.
+                self._read_earlier_states(part)
+            self.submit(part, call)
 
     def run_bulk(
         self, batch: Iterable[Request[Any] | KvorumError], return_exceptions: bool
@@ -132,6 +177,8 @@ class Runtime(Pauses):
             while True:
                 request, call, sent_at = update.request, self.new_call(), self.now()
                 request.timeout = max(1, clock.left_us(sent_at))
+                if self.iterators or self.waiting_writes:
+                    self._read_earlier_states([request])
                 self.submit([request], call)
                 self.wait(call, [request])
                 now = self.now()

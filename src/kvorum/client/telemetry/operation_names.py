@@ -19,6 +19,8 @@ _PUT_NAMES: Final = (
 def operation_name(request: Request[Any]) -> str:
     """Return a name such as ``get``, ``set``, ``range`` or ``table_create``."""
     if isinstance(request, Put):
+        if request.replaces_by_default:
+            return "put"
         return next((name for flag, name in _PUT_NAMES if request.flags & flag), "put")
     if isinstance(request, ControlRequest) and not isinstance(request, GetAfter):
         message = type(request.query).__name__.removesuffix("Query")

@@ -11,6 +11,10 @@ This module responds as soon as it has read the logs, and ``waiting_feeds.py`` l
 Entries stay on disk for a day after they are compacted (``raft/retention.py``). If no owner has the
 next entries any more, the request is refused, so a consumer never receives changes with a gap.
 
+**The end of a feed.** One owner cannot tell that there are no more changes, because it may lag or
+be cut off. If a consumer would stop at an empty response (``confirms_end``), the node finds the end
+of every log with a majority, as it does for a new consumer, and first reads up to there.
+
 **Positions from another history.** A position may date from before a restore, or come from a
 cluster that was recreated since. It then lies before the first entries of the logs, and is refused
 like an expired position. If a clock was far ahead, it may instead lie beyond the end of a log. An
@@ -21,6 +25,7 @@ log has ever reached the position.
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
+from operator import lt
 from typing import Final
 
 from kvorum.base.durations import OVERTIME
@@ -80,6 +85,10 @@ OTHER_HISTORY: Final = (
     "the change feed cannot continue from this position, because it comes from another cluster "
     "or from before a restore or a failover"
 )
+UNKNOWN_END: Final = (
+    "the change feed cannot tell whether there are more changes, because for some partitions, too "
+    "few replicas are responding or have caught up; try again later"
+)
 
 
 class _PositionCheck(Enum):
@@ -94,8 +103,9 @@ class _FeedRequest:
     """A consumer's request whose changes are being read."""
 
     __slots__ = (
-        "changes", "deadline", "details", "failed_owners", "is_querying", "owners_without_entries",
-        "position", "position_check", "query", "request", "unread",
+        "changes", "deadline", "details", "end", "failed_owners", "gone_starts", "has_full_page",
+        "is_querying", "owners_without_entries", "position", "position_check", "query", "request",
+        "unread",
     )  # fmt: skip
 
     def __init__(self, request: OpenRequest, query: ChangesQuery, deadline: int) -> None:
@@ -116,6 +126,29 @@ class _FeedRequest:
         # latest one last. The other owners are tried first.
         self.failed_owners: dict[int, list[int]] = {}
         self.position_check = _PositionCheck.NOT_ASKED
+        # The oldest positions that no owner could read, each with its partition. If a search finds
+        # one again, its entry is corrupt.
+        self.gone_starts: set[tuple[int, int]] = set()
+        self.has_full_page = False  # Whether an owner has stopped before the end of its log.
+        # The position that includes every write which was acknowledged before this request. It is
+        # None until it is needed, and has ``NOW`` for each log whose end is still being sought.
+        self.end: list[int] | None = None
+
+    def note_failure(self, partition: int, member: int) -> bool:
+        """Ask an owner last from now on. Return whether this is its first failure."""
+        failed = self.failed_owners.setdefault(partition, [])
+        is_first = member not in failed
+        failed[:] = [*(other for other in failed if other != member), member]
+        return is_first
+
+    @property
+    def needs_confirmation(self) -> bool:
+        """Whether the consumer would take a response for the end, although changes may remain."""
+        if not self.query.confirms_end or self.changes:
+            return False
+        if self.has_full_page and self.unread and self.position != self.query.position:
+            return False  # The consumer continues from the new position.
+        return self.end is None or min(self.end) < 0 or any(map(lt, self.position, self.end))
 
     def report_gap(self, text: str) -> None:
         if self.query.knows_changes_lost:
@@ -152,11 +185,15 @@ class ChangeFeeds:
 
     def serve(self, client: ClientChannel, query: ChangesQuery) -> None:
         """Respond with the changes that are available, without waiting for more."""
+        self.serve_admitted(self.requests.admit(client, query.request, query.table_id), query)
+
+    def serve_admitted(self, request: OpenRequest, query: ChangesQuery) -> None:
+        """Like ``serve``, for a request that is already open."""
         core = self._core
         if len(query.position) == 1:
             query.position = query.position * core.ring.partitions
         deadline = core.env.now + OVERTIME.us
-        with self.requests.admit(client, query.request, query.table_id) as request:
+        with request:
             waiter = _FeedRequest(request, query, deadline)
             if len(query.position) != core.ring.partitions or any(
                 index < 0 and index not in (NOW, OLDEST) for index in query.position
@@ -173,28 +210,37 @@ class ChangeFeeds:
         return self._reader.read(request, table_id, position, changes_max)
 
     def _query_owners(self, waiter: _FeedRequest) -> None:
-        """Start a round of queries, either for the start position or for new changes."""
+        """Start a round of queries, for the start position, for the end, or for new changes."""
         waiter.is_querying = True
         if min(waiter.position) < 0:
-            on_done = partial(self._on_start_searched, waiter)
-            table_id = waiter.query.table_id
-            search = StartSearch(self._core, waiter.request, table_id, waiter.position, on_done)
-            self._ask(waiter, search.owners, search.on_responses)
+            self._search(waiter, waiter.position, self._on_start_searched)
+        elif waiter.end is not None and min(waiter.end) < 0:
+            self._search(waiter, waiter.end, self._on_end_searched)
         else:
             owners = {
                 partition: self._candidates(partition, waiter)[:1]
                 for partition in range(len(waiter.position))
             }
-            self._ask(waiter, owners, partial(self._on_changes, waiter, owners))
+            self._ask(waiter, waiter.position, owners, partial(self._on_changes, waiter, owners))
+
+    def _search(
+        self, waiter: _FeedRequest, position: list[int], on_done: Callable[[_FeedRequest], None]
+    ) -> None:
+        """Try to replace ``NOW`` and ``OLDEST`` in a position by log indexes."""
+        search = StartSearch(
+            self._core, waiter.request, waiter.query.table_id, position, partial(on_done, waiter)
+        )
+        self._ask(waiter, position, search.owners, search.on_responses)
 
     def _ask(
         self,
         waiter: _FeedRequest,
+        position: list[int],
         owners: Mapping[int, Sequence[int]],
         on_done: Callable[[dict[int, ChangesAnswer]], None],
     ) -> None:
         """Query the given owners of each partition, and pass on the responses that arrive."""
-        core, table_id, position = self._core, waiter.query.table_id, waiter.position
+        core, table_id = self._core, waiter.query.table_id
         queries: dict[int, ChangesQuery] = {}
         for partition, members in owners.items():
             for member in members:
@@ -232,6 +278,16 @@ class ChangeFeeds:
         waiter.is_querying = False
         if min(waiter.position) >= 0 and waiter.request.is_open:
             self._query_owners(waiter)
+
+    def _on_end_searched(self, waiter: _FeedRequest) -> None:
+        assert waiter.end is not None
+        waiter.is_querying = False
+        if min(waiter.end) < 0 or not waiter.request.is_open:
+            return
+        if waiter.needs_confirmation:
+            self._query_owners(waiter)
+        else:
+            self._respond_if_ready(waiter)
 
     def _candidates(self, partition: int, waiter: _FeedRequest) -> list[int]:
         """Return reachable owners that may have the next log entries, with the best one first."""
@@ -275,17 +331,18 @@ class ChangeFeeds:
                 if index == GONE:
                     waiter.owners_without_entries.setdefault(partition, {})[member] = None
                 elif index == NO_ANSWER:
-                    failed = waiter.failed_owners.setdefault(partition, [])
-                    has_new_failure = has_new_failure or member not in failed
-                    failed[:] = [*(other for other in failed if other != member), member]
+                    has_new_failure |= waiter.note_failure(partition, member)
                 else:
                     if gone := waiter.owners_without_entries.pop(partition, None):
                         # Keep reading from this owner while other partitions are still searching.
                         waiter.failed_owners.setdefault(partition, []).extend(gone)
                     waiter.position[partition] = index
                     waiter.unread.pop(partition, None)
+                    if waiter.end is not None and index < waiter.end[partition]:
+                        waiter.note_failure(partition, member)  # This owner lags.
         for response in responses.values():
             waiter.unread.update(dict.fromkeys(response.unread))
+            waiter.has_full_page |= bool(response.unread)
             waiter.changes += response.changes
             waiter.details += response.details
             if response.ahead and waiter.position_check is _PositionCheck.NOT_ASKED:
@@ -316,10 +373,13 @@ class ChangeFeeds:
         for partition, gone in list(waiter.owners_without_entries.items()):
             if all(owner in gone for owner in core.ring.owners(partition)):
                 has_begun = any(change[0] == partition for change in waiter.changes)
-                if has_begun or waiter.query.position[partition] != OLDEST:
+                start = partition, waiter.position[partition]
+                is_oldest = waiter.query.position[partition] == OLDEST
+                if has_begun or not is_oldest or start in waiter.gone_starts:
                     waiter.report_gap(DISCARDED)
                     return
                 # The oldest changes were discarded just after they were found, so search again.
+                waiter.gone_starts.add(start)
                 waiter.position[partition] = OLDEST
                 del waiter.owners_without_entries[partition]
         is_overdue = core.env.now >= waiter.deadline
@@ -331,15 +391,40 @@ class ChangeFeeds:
                 )
                 waiter.request.refuse(QuorumNotMet(text))
         elif waiter.position_check is not _PositionCheck.AWAITED or is_overdue:
-            response = ChangesAnswer(
-                waiter.query.request,
-                waiter.position,
-                waiter.changes,
-                details=waiter.details,
-                unread=list(waiter.unread),
-                keep_node=suits_consumers(core) and not waiter.failed_owners,
-            )
-            waiter.request.respond(encode(response))
+            if waiter.needs_confirmation:
+                self._confirm_end(waiter, is_overdue)
+            else:
+                self._respond(waiter)
+
+    def _confirm_end(self, waiter: _FeedRequest, is_overdue: bool) -> None:
+        """Begin the search for the end, or refuse the request. The retries do everything else."""
+        if is_overdue or not self._reaches_majorities():
+            waiter.request.refuse(QuorumNotMet(UNKNOWN_END))
+        elif waiter.end is None:
+            waiter.end = [NOW] * len(waiter.position)
+            self._query_owners(waiter)
+
+    def _reaches_majorities(self) -> bool:
+        core = self._core
+        reachable = {core.me, *filter(core.env.reaches, core.peer_ids)}
+        return all(
+            2 * len(reachable.intersection(owners)) > len(owners)
+            for owners in map(core.ring.owners, range(core.ring.partitions))
+        )
+
+    def _respond(self, waiter: _FeedRequest) -> None:
+        response = ChangesAnswer(
+            waiter.query.request,
+            waiter.position,
+            waiter.changes,
+            details=waiter.details,
+            unread=list(waiter.unread),
+            keep_node=suits_consumers(self._core) and not waiter.failed_owners,
+        )
+        end = waiter.end
+        if end is not None and min(end) >= 0:
+            response.unread = [one for one, at in enumerate(waiter.position) if at < end[one]]
+        waiter.request.respond(encode(response))
 
     def _refuse_if_dropped(self, waiter: _FeedRequest) -> bool:
         try:

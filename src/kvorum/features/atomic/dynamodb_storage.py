@@ -8,6 +8,8 @@ from msgspec import DecodeError
 from kvorum.base.durations import INDEX_CONFIRM_AFTER
 from kvorum.base.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.errors import BadRequest
+from kvorum.features.atomic.mutations import FUNCTION_VALUE_TYPE
+from kvorum.model.dynamodb_cuts import UNDO_PREFIX, Undo, undo_of
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.dynamodb_names import (
     CATALOG_TABLE,
@@ -25,6 +27,8 @@ from kvorum.protocol.replicas.due_index import UNLOCK
 from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 
 CONFIRM_BATCH_US: Final = 60_000_000  # The entries of such a period are compared together.
+# Where the data begins in a record that a leader function has written.
+DATA_OFFSET: Final = HEAD_BYTES + VALUE_HEAD_BYTES + len(FUNCTION_VALUE_TYPE)
 
 _parse_name: Final = lru_cache(maxsize=1024)(parse_storage_name)
 
@@ -58,6 +62,24 @@ def unlock_due_at(table: TableSettings, stored: bytes, wall: int) -> tuple[int, 
         return UNLOCK, 0  # The lock was made with a wrong clock.
     times = (lock.at + TRANSACTION_TIMEOUT_US.value, lock.old_expiry, lock.new_expiry)
     return UNLOCK, min([time for time in times if time > 0])
+
+
+def undo_in(data: bytes, offset: int = 0) -> Undo | None:
+    """Return the undo values of the record at ``offset``, which belongs to a DynamoDB table."""
+    if not data.startswith(UNDO_PREFIX, offset + DATA_OFFSET):
+        return None
+    try:
+        return undo_of(Value(data[offset + HEAD_BYTES :]).data)
+    except DecodeError:
+        return None  # A restore can store any bytes, and applying them must not stop the node.
+
+
+def oldest_undo_cut(table: TableSettings | None, stored: bytes) -> int:
+    """Return the cut of the oldest undo value in a stored record, or 0 if it has none."""
+    undo = undo_in(stored, record_offset(stored))
+    if undo is None or not undo.values or table is None or _parse_name(table.name) is None:
+        return 0
+    return undo.values[0].cut if 0 < undo.values[0].cut < 1 << 63 else 0
 
 
 def is_stream_order(table: TableSettings | None, partition_key: bytes) -> bool:

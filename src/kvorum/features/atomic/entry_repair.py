@@ -20,6 +20,7 @@ from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.peers.queries import NoResponse
 from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, HistoryResponse
 
@@ -37,6 +38,20 @@ class EntryRepair:
         self._exhausted: dict[bytes, list[int]] = {}
         # This counter rotates through the owners, so that an unresponsive owner is passed over.
         self._turn = 0
+        core.conditions.poll(Condition.CORRUPT_CHANGE, self._awaits_entry, of_node=True)
+
+    def _awaits_entry(self, _partition: int) -> bool:
+        """Return whether another owner may still supply a corrupt entry.
+
+        An entry that was given up does not count. Otherwise two owners with such entries would
+        each keep the other from refilling its files.
+        """
+        for key in self._core.store.buffer.quarantined():
+            if key.startswith(SPACE_LOG):
+                log = self._groups.loaded(_partition_of(key))
+                if log is None or key not in log.lost_entries:
+                    return True
+        return False
 
     def start(self) -> None:
         """Ask for the next corrupt entry, unless a query is in flight."""
@@ -53,7 +68,7 @@ class EntryRepair:
     def _log_of(self, key: bytes) -> RaftLog | None:
         if not key.startswith(SPACE_LOG):
             return None
-        return self._groups.find(int.from_bytes(key[len(SPACE_LOG) :][:2], "big"))
+        return self._groups.find(_partition_of(key))
 
     def _ask(self, log: RaftLog, key: bytes) -> bool:
         core, exhausted = self._core, self._exhausted.get(key, [])
@@ -104,11 +119,14 @@ class EntryRepair:
         """Return a substitute for an entry if a page has left it out because it changes nothing."""
         if index > log.compacted_index or any(one >= index for one, _ in extent.horizons.values()):
             return b""
-        log.index_by_put_id = {put: at for put, at in log.index_by_put_id.items() if at != index}
         following = log.entry_at(index + 1) if index < log.last_index else b""
         time = term_and_time(following)[1] if following else self._core.peer_clocks.wall
         is_first = extent.is_from_start and extent.horizons[OTHER_TABLES][0] == index - 1
         return encode_entry(log.compacted_term, time, FIRST_ENTRY_ID if is_first else NO_PUT_ID)
+
+
+def _partition_of(key: bytes) -> int:
+    return int.from_bytes(key[len(SPACE_LOG) :][:2], "big")
 
 
 def _index_of(key: bytes) -> int:

@@ -1,31 +1,56 @@
-"""Finds out how recent the writes can be whose put ids a replica no longer knows.
+"""Decides whether a put may be a retry that the leader cannot recognize.
 
-A replica that restarts, or starts in the middle of a log, learns only the ids in the entries that
-are not compacted. The other entries are normally too old to be retried, but a large log is
-compacted early. A native retry says when it was first sent. The retry of an AWS SDK does not, so
-the age of those entries must decide whether it is safe to execute.
+A leader normally knows the ids of all recent puts (``raft/saved_put_ids.py``). It can lack some
+after most owners have lost their logs, and around an upgrade from 0.8.0, which saves no ids.
 
-A first attempt can arrive after its own retry, and looks like any new write. A replica therefore
-also learns the ids in the older changes that it copies.
+A native retry says when it was first sent. The retry of an AWS SDK does not, so the age of the
+entries with unknown ids must decide whether it is safe to execute.
 """
 
 from kvorum.features.atomic.raft.entry import put_id_of, term_and_time
 from kvorum.features.atomic.raft.history import spared_key
 from kvorum.features.atomic.raft.history_pages import PageEntries
 from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.records.record import NO_PUT_ID
+from kvorum.protocol.core import Core
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
+from kvorum.wire.client_frames import AGE_KNOWN, RESENT, PutRequest
 
 
-def learn_put_ids(log: RaftLog, entries: PageEntries, since: int) -> None:
-    """Remember the ids of the copied changes that were made after the wall time ``since``."""
-    for _, index, entry in entries:
-        if term_and_time(entry)[1] > since and (put_id := put_id_of(entry)) != NO_PUT_ID:
-            log.index_by_put_id.setdefault(put_id, index)
+def may_be_forgotten(core: Core, log: RaftLog, put: PutRequest) -> bool:
+    """Return whether a put whose id is unknown may have been written nevertheless."""
+    if not _may_lack_ids(core, log):
+        return False
+    window = core.requests.put_ids.window_us
+    return put.first_sent <= log.put_ids_since or (
+        put.retry_flags & (RESENT | AGE_KNOWN) == RESENT
+        and put.first_sent - window <= log.put_ids_since
+        and put.content_type.startswith(FUNCTION_PREFIX)
+        and _has_unknown_write(core.store, log, put.table_id, core.env.wall - window)
+    )
 
 
-def may_have_forgotten(store: Store, log: RaftLog, table_id: bytes, since: int) -> bool:
+def learn_put_ids(core: Core, log: RaftLog, entries: PageEntries) -> None:
+    """Remember the ids in copied changes, because a first attempt can arrive after its retry."""
+    if _may_lack_ids(core, log):
+        since = core.env.wall - core.requests.put_ids.window_us
+        recent = [(put_id_of(one), at) for _, at, one in entries if term_and_time(one)[1] > since]
+        log.saved_put_ids.add([pair for pair in recent if pair[0] != NO_PUT_ID])
+
+
+def _may_lack_ids(core: Core, log: RaftLog) -> bool:
+    if log.saved_put_ids.gap_index:
+        return True
+    # Compatibility with 0.8.0: no ids are stored until all nodes are upgraded.
+    upgraded_at = core.upgraded_at
+    return not core.is_upgraded or (
+        upgraded_at is not None and core.env.now - upgraded_at < core.requests.put_ids.window_us
+    )
+
+
+def _has_unknown_write(store: Store, log: RaftLog, table_id: bytes, since: int) -> bool:
     """Return whether a table may have a write after the wall time ``since`` whose id is unknown."""
     last = log.put_ids_after
     if last >= log.first_stored_index:

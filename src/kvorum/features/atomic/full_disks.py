@@ -10,7 +10,12 @@ from kvorum.wire.client_frames import CHANGE, PutRequest
 BOOKKEEPING_TABLES: Final = (CATALOG_TABLE, CONSUMERS, LEASES, LOCKS)
 # These functions of ``api/dynamodb/leader_functions.py`` finish earlier writes, or let items
 # expire.
-CLEANUP_FUNCTIONS: Final = (b"dynamodb.unlock", b"dynamodb.release", b"dynamodb.touch")
+CLEANUP_FUNCTIONS: Final = (
+    b"dynamodb.unlock",
+    b"dynamodb.release",
+    b"dynamodb.touch",
+    b"dynamodb.undo",
+)
 
 
 def is_housekeeping(table: TableSettings, put: PutRequest) -> bool:

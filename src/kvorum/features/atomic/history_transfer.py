@@ -178,7 +178,7 @@ class HistoryTransfers(Task):
             return
         if extent_of(log) == asked:  # Otherwise the log was trimmed, and the page no longer fits.
             store_page(core.store, log, response.extent, response.entries)
-            learn_put_ids(log, response.entries, core.env.wall - core.requests.put_ids.window_us)
+            learn_put_ids(core, log, response.entries)
             core.background.charge(RUN_RECEIVED * len(response.entries) + (size >> BYTES_SHIFT))
             # This page may bridge a gap at which another source had to stop.
             transfer.remaining.extend(transfer.exhausted)

@@ -74,10 +74,17 @@ def scan_on_leader(
     end = min(end, core.ring.partition_range(log.partition)[1])
     # Read a few more records than wanted, because each unapplied entry may delete one.
     most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
-    first_scan = len(core.store.buffer.read_scans)
+    buffer = core.store.buffer
+    first_scan = len(buffer.read_scans)
     chunks, wall = core.replica_handler.chunks, core.peer_clocks.wall
     if leader.has_second_reader:
-        chunk = chunks.read_for_check(table_id, start, end, reverse != 0, wall, most)
+        # Note the rows even if the engine's reads are not sampled, because hashing them may prove
+        # the result, which is much cheaper than a second read by a follower.
+        notes_reads, buffer.notes_reads = buffer.notes_reads, core.read_checks.hashes_scans
+        try:
+            chunk = chunks.read_for_check(table_id, start, end, reverse != 0, wall, most)
+        finally:
+            buffer.notes_reads = notes_reads
     else:
         chunk = chunks.read_live(table_id, start, end, reverse != 0, wall, most)
     replaced = leader.groups.replaced_records

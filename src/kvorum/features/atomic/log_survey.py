@@ -27,10 +27,6 @@ that a majority of the owners have applied, and have found to belong to other ta
 entries are committed, and are never replaced. One owner's word is not enough, because after a
 rollback of another disk, it can have applied entries that the majority has forgotten
 (``raft/terms.py``).
-
-**Older nodes.** Nodes of 0.6.0 and 0.7.0 use the same messages, compare epochs in the same way, and
-count the same majority. They only decline more logs: those that are moving or catching up. Their
-reports can therefore cause needless reads, but cannot make a log quiet.
 """
 
 from collections.abc import Callable

@@ -49,7 +49,7 @@ from kvorum.model.records.record import (
 )
 from kvorum.model.records.version_vector import DOT_BYTES
 from kvorum.protocol.replicas.version_writer import NotWritten
-from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
+from kvorum.wire.client_frames import CHANGE, NO_EXPIRY, WHOLE_RECORD, PutRequest
 
 
 class Changed(NamedTuple):
@@ -248,7 +248,7 @@ def _sum(put: PutRequest, record: bytes, dot: bytes, index: int, expiry: int) ->
             f"the result {text.decode()} would be more than the maximum {maximum:f}; nothing was "
             "written",
         )
-    if current is not None and not expiry:
+    if current is not None and not expiry and put.ttl != NO_EXPIRY:
         expiry = current.expiry  # The sum keeps the expiry time of the previous value.
     content_type = current.content_type if current is not None else put.content_type
     return pack_value(dot, index, expiry, put.put_id, False, content_type, text)

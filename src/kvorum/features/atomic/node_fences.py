@@ -13,7 +13,7 @@ outdated write from then on, however long the write was delayed:
 Writes that a leader has appended before remain in its log, where a backfill's reads settle them.
 
 The format is 1: the key is ``SPACE_FENCES`` and a table's id, and the value is the version (u64).
-A fence is removed when its table is dropped.
+A fence is removed when its table is dropped. The catalog's own fence is a cut (``cut_guard.py``).
 """
 
 from collections.abc import Callable
@@ -79,19 +79,23 @@ class NodeFences:
             epochs = [one.epoch for one in results.values() if isinstance(one, FenceResponse)]
             proceed(rounds_left, epochs.count(epoch) == len(results))
 
-        self._store(query.versions)
+        self.store(query.versions)
         core.timers.at(core.env.now + REMOTE_TIMEOUT_US, partial(stop_waiting, False))
         core.when_durable.then(partial(stop_waiting, True))
 
     def on_query(self, member: int, query: FenceQuery) -> None:
         """Store a member's fences, and respond when they are on disk."""
         core = self._core
-        self._store(query.versions)
+        self.store(query.versions)
         if query.query_id != NO_RESPONSE_ID:
             response = FenceResponse(query.query_id, core.ring.topology.epoch)
             core.when_durable.then(partial(core.env.send, member, response))
 
     def on_connected(self, member: int) -> None:
+        self.send_to(member)
+
+    def send_to(self, member: int) -> None:
+        """Send all fences to a member, which then has them before any later vote of this node."""
         if self.versions and self._core.peer_features.handles(member, FenceQuery):
             self._core.env.send(member, FenceQuery(NO_RESPONSE_ID, dict(self.versions)))
 
@@ -99,7 +103,8 @@ class NodeFences:
         if self.versions.pop(table_id, 0):
             self._core.store.delete(SPACE_FENCES + table_id)
 
-    def _store(self, versions: dict[bytes, int]) -> None:
+    def store(self, versions: dict[bytes, int]) -> None:
+        """Raise this node's fences, without waiting for the disk."""
         core = self._core
         for table_id, version in versions.items():
             is_live = len(table_id) == TABLE_ID_BYTES and table_id not in core.registry.dropped_ids

@@ -5,6 +5,9 @@ leader, and a node that is not an owner forwards it to an owner. An owner that h
 leader starts an election, and holds the request until it wins or learns of another leader. While a
 leader's response is overdue, the owner keeps checking that leader, and turns to its successor.
 
+If only the link to the leader is broken, another owner refuses its vote and names the leader. That
+owner then serves as a *relay* for the partition's requests, until it fails or a leader is heard.
+
 A put can safely be sent to several nodes in turn, because its log entry contains its put id. All
 owners remember these ids, so any leader recognizes a put that was already written, and rebuilds the
 response from its entry.
@@ -15,6 +18,7 @@ that is or was in the log.
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from librt.strings import BytesWriter
@@ -37,15 +41,17 @@ from kvorum.errors import (
 )
 from kvorum.features.atomic import prefetch
 from kvorum.features.atomic.change_feed import ChangeFeeds
+from kvorum.features.atomic.cut_guard import BEFORE_CLEANUP, CLEAN_UNDO, CutGuard
 from kvorum.features.atomic.description_fences import DescriptionFences
 from kvorum.features.atomic.dynamodb_storage import (
     confirmation_time,
     dynamodb_storage_refusal,
     is_index_entry,
     is_stream_order,
+    oldest_undo_cut,
     unlock_due_at,
 )
-from kvorum.features.atomic.forgotten_puts import may_have_forgotten
+from kvorum.features.atomic.forgotten_puts import may_be_forgotten
 from kvorum.features.atomic.full_disks import is_housekeeping
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
 from kvorum.features.atomic.leader_scan import CorruptRecord, scan_on_leader, scan_routing_key
@@ -62,6 +68,7 @@ from kvorum.features.atomic.mutations import (
     next_value,
 )
 from kvorum.features.atomic.pending_writes import pending_writes
+from kvorum.features.atomic.put_id_transfer import PutIdTransfers
 from kvorum.features.atomic.raft.elections import Elections
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
@@ -69,6 +76,7 @@ from kvorum.features.atomic.raft.entry import (
     REFUSED,
     is_refusal,
     previous_record_of,
+    put_id_of,
     records_of,
 )
 from kvorum.features.atomic.raft.groups import RaftGroups
@@ -89,7 +97,6 @@ from kvorum.model.records.record import (
     HEAD_BYTES,
     NO_PUT_ID,
     lww_record,
-    pack_value,
     record_flags,
 )
 from kvorum.model.records.stored_record import (
@@ -108,7 +115,7 @@ from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.actions import APPEND, LEAD
 from kvorum.protocol.replicas.dead_ranges import DeadRun
-from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
+from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, UNDO, DueRow
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.forward import ForwardedRequest
 from kvorum.protocol.requests.put_order import PREDECESSOR_MISSING
@@ -122,7 +129,6 @@ from kvorum.protocol.requests.validation import (
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.client_frames import (
-    AGE_KNOWN,
     CHANGE,
     DEFAULT,
     FORWARDED,
@@ -150,6 +156,7 @@ from kvorum.wire.put_deadlines import expired_frame, lifetime_of
 CONDITION_FAILED: Final = (
     "the key has changed or expired, or another condition of the write failed; nothing was written"
 )
+CANCELED: Final = "the put with this id can no longer be applied, unless it already has been"
 ATOMIC_RESPONSE_FLAGS: Final = Resolution.ATOMIC << RESOLUTION_SHIFT
 OUTCOME_FORGOTTEN: Final = (
     "this put may already have been written, but the cluster can no longer tell; read the "
@@ -178,8 +185,8 @@ class AtomicRequest(PendingRequest):
     """One client request for an atomic table, from its admission until its response."""
 
     __slots__ = (
-        "client", "key", "may_be_written", "number", "partition", "payload", "put", "record",
-        "refusal", "requests", "started_at", "table_id",
+        "client", "fetched_entry", "key", "may_be_written", "number", "partition", "payload", "put",
+        "record", "refusal", "requests", "started_at", "table_id",
     )  # fmt: skip
 
     def __init__(
@@ -208,6 +215,8 @@ class AtomicRequest(PendingRequest):
         # a new leader removes the entry from this node's log, because the entry can survive on
         # another owner and be committed later.
         self.may_be_written = False
+        # The entry of a retried put, once the other owners were asked for it. Empty if none has it.
+        self.fetched_entry: bytes | None = None
 
     @override
     def on_committed(self, leader: RaftLeader) -> None:
@@ -230,18 +239,21 @@ class AtomicRequests(TableKind):
         "_core",
         "_forwarder",
         "_relayed",
+        "_relays",
         "_requests",
         "_retries",
         "_table",
         "_turns",
         "_waiting",
         "config",
+        "cuts",
         "elections",
         "env",
         "feeds",
         "fences",
         "groups",
         "in_flight",
+        "put_id_transfers",
         "transfer",
     )  # fmt: skip
 
@@ -258,14 +270,18 @@ class AtomicRequests(TableKind):
         self.elections = Elections(core, groups, self.on_leader, self.on_leader_known_to)
         self.transfer = LeadershipTransfer(core, groups, self.elections)
         self.feeds = ChangeFeeds(core, self.groups)
+        self.put_id_transfers = PutIdTransfers(core, groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}
         # By partition: the requests that have waited, each with the leader that it then went to.
         self._relayed: dict[int, dict[ForwardedRequest, int]] = {}
+        # By partition: an owner that reaches the leader, which this node does not.
+        self._relays: dict[int, int] = {}
         # Requests that the leader did not accept, each with the time of its next attempt.
         self._retries: deque[tuple[int, AtomicRequest]] = deque()
         self._turns = KeyTurns()
         self.fences = DescriptionFences(core)
+        self.cuts = CutGuard(core)
         self.in_flight = 0
         core.due_work.add_handler(EXPIRE, self._on_expired)
 
@@ -383,9 +399,7 @@ class AtomicRequests(TableKind):
         flags = frame_flags(request.payload)
         if groups.primary_region.owns(partition):
             log = groups.open(partition)
-            leader_id = groups.reachable_leader(log) or groups.primary_region.preferred_leader(
-                partition
-            )
+            leader_id = groups.reachable_leader(log) or self._next_hop(partition)
             if leader_id not in (NO_LEADER_ID, groups.me) and not is_relayed(request.payload):
                 self._forward(request, True, [groups.me, leader_id])
             elif groups.must_hand_over(partition):
@@ -416,6 +430,13 @@ class AtomicRequests(TableKind):
                 order.remove(leader_id)
                 order.append(leader_id)
             self._forward(request, False, order)
+
+    def _next_hop(self, partition: int) -> int:
+        """Return the owner that gets a partition's requests while this node reaches no leader."""
+        relay = self._relays.get(partition, NO_LEADER_ID)
+        if relay != NO_LEADER_ID and self.env.prefers(relay):
+            return relay
+        return self.groups.primary_region.preferred_leader(partition)
 
     def _hand_over(self, request: AtomicRequest) -> None:
         """Leave a request to the other owners, for example because this node's disk is full."""
@@ -457,11 +478,16 @@ class AtomicRequests(TableKind):
         self._retries.append((self.env.now + REROUTE_PAUSE_US, request))
 
     def _wait_for_leader(self, request: AtomicRequest, log: RaftLog) -> None:
+        if self._relays.pop(log.partition, NO_LEADER_ID) != NO_LEADER_ID:
+            # The relay has failed, or has lost the leader too. The earlier elections were refused
+            # only because there was a leader, so their backoff must not delay the next one.
+            self.elections.reset_timeout(log.partition)
         self._waiting.setdefault(log.partition, []).append(request)
         self.elections.campaign_if_leaderless(log)
 
     def on_leader(self, log: RaftLog) -> None:
         """Resume the requests that were waiting for a leader, or for a former one's response."""
+        self._relays.pop(log.partition, NO_LEADER_ID)
         relayed = self._relayed.get(log.partition, {})
         for forwarded, leader_id in list(relayed.items()):
             if log.leader_id not in (leader_id, NO_LEADER_ID):
@@ -474,12 +500,13 @@ class AtomicRequests(TableKind):
                 self._forward(request, True, [log.leader_id])
 
     def on_leader_known_to(self, log: RaftLog, member: int) -> None:
-        """Forward the requests that are waiting for a leader to ``member``.
+        """Make ``member`` the relay, and forward the requests that are waiting for a leader to it.
 
         ``member`` has reported that it can reach the leader. Nothing is forwarded if this node can
         reach the leader itself.
         """
         if self.groups.reachable_leader(log) == NO_LEADER_ID:
+            self._relays[log.partition] = member
             for request in self._waiting.pop(log.partition, ()):
                 self._forward(request, False, [member])
 
@@ -489,6 +516,9 @@ class AtomicRequests(TableKind):
         """Run a request on the key's newest record. The response waits for the Raft commit."""
         put = request.put
         request.refusal, record = None, b""
+        if put is not None and put.is_cancellation:
+            self._cancel(request, put.put_id, leader)
+            return
         try:
             if self._core.peer_clocks.is_waiting:
                 raise NotWritten(OVERLOADED, WAITING_FOR_CLOCKS)
@@ -527,6 +557,13 @@ class AtomicRequests(TableKind):
             else:
                 wait_ms = FLUSH_WAIT_MS if WAITING_FOR_FLUSH in refusal.text else 0
                 self._fail(request, refusal.code, refusal.text, wait_ms)
+
+    def _cancel(self, request: AtomicRequest, put_id: bytes, leader: RaftLeader) -> None:
+        """Log a refusal of a put unless the log has its id, so that no later attempt is applied."""
+        if not leader.log.index_of_put(put_id):
+            leader.append(put_id, [], REFUSED)
+        request.refusal = Conflict(CANCELED)
+        leader.wait_for_commit(request, leader.log.index_of_put(put_id) > leader.commit_index)
 
     def _scan(
         self, request: AtomicRequest, leader: RaftLeader
@@ -656,9 +693,18 @@ class AtomicRequests(TableKind):
         return unlock_due_at(table, stored, wall)
 
     @override
-    def schedule_checks(self, key: bytes, stored: bytes) -> None:
-        if is_index_entry(self._table(table_id_of(key)), stored):
+    def schedule_checks(self, key: bytes, held: bytes | None, stored: bytes) -> None:
+        table = self._table(table_id_of(key))
+        if is_index_entry(table, stored):
             self._core.records.due.add(CONFIRM, confirmation_time(self.env.wall), key)
+        elif self.groups.primary_region.is_here:
+            # Other regions rebuild their rows when they become the primary (``cut_feature.py``).
+            before = oldest_undo_cut(table, held) if held else 0
+            cut = oldest_undo_cut(table, stored)
+            if before and before != cut:
+                self._core.records.due.remove(UNDO, before, key)
+            if cut and before != cut:
+                self._core.records.due.add(UNDO, cut, key)
 
     def _on_expired(self, partition: int, rows: list[DueRow], done: Callable[[bool], None]) -> None:
         done(all(self._expire(partition, row) for row in rows))
@@ -701,12 +747,8 @@ class AtomicRequests(TableKind):
         if record and expires_by(record, self._core.peer_clocks.wall):
             log_index = leader.log.last_index + 1
             index = self._next_index(key, partition_key, record, leader.log)
-            tombstone = pack_value(
-                _dot(leader.term, log_index), index, 0, NO_PUT_ID, True, b"", b""
-            )
-            self._append(
-                leader, key, partition_key, lww_record(tombstone), NO_PUT_ID, EXPIRED, record
-            )
+            if deleted := self.cuts.after_expiry(record, _dot(leader.term, log_index), index):
+                self._append(leader, key, partition_key, deleted, NO_PUT_ID, EXPIRED, record)
 
     def _next_index(self, key: bytes, partition_key: bytes, record: bytes, log: RaftLog) -> int:
         """Return the record index for the next entry's change of ``record``."""
@@ -723,14 +765,18 @@ class AtomicRequests(TableKind):
         Return False if it is new.
         """
         log = leader.log
-        log_index = log.index_by_put_id.get(put.put_id)
-        if log_index is not None:
-            entry = log.entry_at(log_index)
-            if entry:
+        log_index = log.index_of_put(put.put_id)
+        if log_index:
+            entry = request.fetched_entry or log.kept_entry(put.table_id, log_index)
+            if put_id_of(entry) == put.put_id:
                 self.env.counters.retries_known += 1
                 self._rebuild_response(request, put, entry)
                 # If the entry is committed, no further commit may come to trigger the response.
                 leader.wait_for_commit(request, log_index > leader.commit_index)
+            elif request.fetched_entry is None:
+                request.may_be_written = True
+                on_fetched = partial(self._on_entry_fetched, request)
+                self.put_id_transfers.fetch_entry(log, put.table_id, log_index, on_fetched)
             else:
                 self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
@@ -741,7 +787,7 @@ class AtomicRequests(TableKind):
         if (
             put.lifetime
             and age > lifetime_of(put.lifetime)
-            and put.content_type.startswith(FUNCTION_PREFIX)
+            and (put.has_http_deadline or put.content_type.startswith(FUNCTION_PREFIX))
         ):
             self.finish(request, expired_frame(request.number, steady, False))
             return True
@@ -752,15 +798,14 @@ class AtomicRequests(TableKind):
             self.env.counters.retries_expired += 1
             self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
             return True
-        if put.first_sent <= log.put_ids_since or (
-            put.retry_flags & (RESENT | AGE_KNOWN) == RESENT
-            and put.first_sent - window <= log.put_ids_since
-            and put.content_type.startswith(FUNCTION_PREFIX)
-            and may_have_forgotten(self._core.store, log, put.table_id, self.env.wall - window)
-        ):
+        if put.first_sent - window <= log.put_ids_since and may_be_forgotten(self._core, log, put):
             self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
         return False
+
+    def _on_entry_fetched(self, request: AtomicRequest, entry: bytes) -> None:
+        request.fetched_entry = entry
+        self.route(request)
 
     def _rebuild_response(self, request: AtomicRequest, put: PutRequest, entry: bytes) -> None:
         """Rebuild the response to a retried put from its log entry."""
@@ -794,7 +839,7 @@ class AtomicRequests(TableKind):
             self.groups.step_down(leader.log)
             self.route(request)
             return
-        if put.predecessor and put.predecessor_id not in leader.log.index_by_put_id:
+        if put.predecessor and not leader.log.index_of_put(put.predecessor_id):
             raise NotWritten(OUT_OF_ORDER, PREDECESSOR_MISSING)
         check_condition(put, request.key, record)
         log_index = leader.log.last_index + 1
@@ -805,11 +850,13 @@ class AtomicRequests(TableKind):
         function = function_of(put)
         if function is not None:
             self.fences.check(put, leader)
+            self.cuts.check(put, record)
             value, request.record = self._call(function, request.key, put, record, dot, index)
             written = lww_record(value)
             self._check_space(request.partition, table, put, written, len(record))
             request.may_be_written = True
-            self._append(leader, request.key, put.partition_key, written, put.put_id, 0, record)
+            previous = BEFORE_CLEANUP if put.content_type == CLEAN_UNDO else record
+            self._append(leader, request.key, put.partition_key, written, put.put_id, 0, previous)
             leader.wait_for_commit(request, True)
             return
         ttl = self._requests.ttl_us(put.ttl, table.ttl_seconds)

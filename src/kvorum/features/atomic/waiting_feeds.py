@@ -59,7 +59,7 @@ class _Group:
         self, query: ChangesQuery, timers: Timers, on_due: Callable[["_Group"], None]
     ) -> None:
         # The query for the group's next read.
-        self.query = replace(query, wait_ms=0)
+        self.query = replace(query, wait_ms=0, confirms_end=False)
         # The table has no changes from this position to that of ``query``. It is None until a
         # symbolic position such as ``NOW`` is resolved, because its meaning depends on the time.
         is_resolved = len(query.position) > 1 and min(query.position) >= 0
@@ -99,11 +99,14 @@ class _Group:
 class _Waiter:
     """One waiting request. It does not keep its own position, which can be large."""
 
-    __slots__ = ("deadline", "group", "number", "request")
+    __slots__ = ("confirms_end", "deadline", "group", "number", "request")
 
-    def __init__(self, request: OpenRequest, number: int, deadline: int, group: _Group) -> None:
+    def __init__(
+        self, request: OpenRequest, query: ChangesQuery, deadline: int, group: _Group
+    ) -> None:
         self.request = request
-        self.number = number
+        self.number = query.request
+        self.confirms_end = query.confirms_end
         self.deadline = deadline
         self.group = group
 
@@ -148,7 +151,7 @@ class WaitingFeeds:
             existing = next((group for group in groups if group.accepts(query)), None)
             group = existing or self._add_group(query)
             deadline = core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
-            waiter = group.requests[request] = _Waiter(request, query.request, deadline, group)
+            waiter = group.requests[request] = _Waiter(request, query, deadline, group)
             core.timers.at(deadline, partial(self._on_deadline, waiter))
             if existing is None:
                 self._read(group)
@@ -187,7 +190,17 @@ class WaitingFeeds:
         group = waiter.group
         if group.state is _State.SLEEPING and waiter.request in group.requests:
             keep_node = suits_consumers(self._core)
-            waiter.respond(ChangesAnswer(0, group.query.position, [], keep_node=keep_node))
+            self._end_wait(waiter, ChangesAnswer(0, group.query.position, [], keep_node=keep_node))
+
+    def _end_wait(self, waiter: _Waiter, response: ChangesAnswer) -> None:
+        """Send a response without changes, unless a majority has to confirm it."""
+        if waiter.confirms_end:
+            del waiter.group.requests[waiter.request]
+            query = replace(waiter.group.query, request=waiter.number, may_skip=False)
+            query.confirms_end = True
+            self._feeds.serve_admitted(waiter.request, query)
+        else:
+            waiter.respond(response)
 
     def _on_due(self, group: _Group) -> None:
         if group.requests:
@@ -236,7 +249,7 @@ class WaitingFeeds:
             sleep_us = max(sleep_us, self._group_count * SLEEP_PER_GROUP_US)
             group.schedule_read(_State.SLEEPING, now + sleep_us)
         for waiter in [each for each in group.requests.values() if each.deadline <= now]:
-            waiter.respond(response)
+            self._end_wait(waiter, response)
 
     def _merge_into(self, group: _Group) -> None:
         """Take over the requests of the sleeping groups whose positions a group has passed."""

@@ -76,7 +76,7 @@ class LastBackup:
             self._store(BackupReport(self.ended, every, ended, query.missing_regions))
 
     def send_report(self, member: int) -> None:
-        """Tell a member about the last backup, in a message that older releases also accept."""
+        """Tell a member about the last backup."""
         if self.ended or self._report.incomplete_ended:
             # Ask for the table sizes although this class does not need them. If this node is
             # counting records at the same time, the counting code could mistake a response without

@@ -22,6 +22,8 @@ SWITCHED_OFF_SECONDS: Final = 2 * 86_400
 # After this time without a repetition, a report gives way to one with an earlier time. The location
 # that it described may no longer exist.
 REPLACEABLE_SECONDS: Final = 60
+# A service that has reported within this time counts as running, so that it can restart unnoticed.
+RUNNING_SECONDS: Final = 300
 
 
 class LastRestorable:
@@ -31,6 +33,9 @@ class LastRestorable:
         self._core = core
         stored = core.store.get(KEY_BACKUP_RESTORABLE)
         self._period = msgspec.msgpack.decode(stored, type=RestorablePeriod) if stored else None
+        # How long the service keeps its data, or 0 if it removes nothing or has not said so. The
+        # service repeats this to every node every few seconds, so it is not stored or passed on.
+        self.keep_seconds = 0
 
     @property
     def _now(self) -> int:
@@ -42,13 +47,20 @@ class LastRestorable:
         period = self._period
         return period if period and self._now - period.reported < SWITCHED_OFF_SECONDS else None
 
-    def on_service_report(self, period: RestorablePeriod) -> None:
+    @property
+    def current_period(self) -> RestorablePeriod | None:
+        """The reported period, or None unless the continuous backup is still running."""
+        period = self._period
+        return period if period and self._now - period.reported < RUNNING_SECONDS else None
+
+    def on_service_report(self, period: RestorablePeriod, keep_seconds: int) -> None:
         """Record what a service has reported to this node. Raises ``BadRequest``."""
         if not (0 <= period.earliest < SECONDS_MAX and 0 <= period.latest < SECONDS_MAX):
             raise BadRequest(
                 "the backup client sent an invalid request (restorable times must be given in "
                 "seconds); use the same kvorum version as the nodes"
             )
+        self.keep_seconds = max(keep_seconds, 0)
         if self._is_in_future(period):
             # The time comes from a wrong clock, and would silence the alert. An earlier time in its
             # place might not be restorable.

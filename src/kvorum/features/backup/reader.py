@@ -101,7 +101,7 @@ class BackupReader(Task, Feature):
             if query.ended or query.incomplete_ended:
                 self._last.on_backup(query)
             if query.restorable is not None:
-                self.restorable.on_service_report(query.restorable)
+                self.restorable.on_service_report(query.restorable, query.keep_seconds)
             client.send(encode(self._hashes(query)))
             return
         leaves = query.leaves
@@ -140,7 +140,8 @@ class BackupReader(Task, Feature):
             answer.epoch = core.ring.epoch
             answer.has_no_older_writes = core.rollbacks.older_writes.report()
             answer.is_draining = self._is_draining(query.backup[:BACKUP_ID_BYTES_MAX])
-            answer.damaged = sorted(self._damaged(SPACE_RECORDS))
+            lost = {leaf >> shift for leaf in core.records.lost_leaves.numbers}
+            answer.damaged = sorted(self._damaged(SPACE_RECORDS) | lost)
             if behind:
                 answer.restarted = [number for number in behind if has_synced_writes(core, number)]
                 answer.awaited = core.catch_up.unreachable_awaited

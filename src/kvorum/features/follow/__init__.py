@@ -27,6 +27,6 @@ reported, and rule 5 relies on ``max_clock_skew_ms``.
 
 The receipts and the lease are the only record of what a consumer has. If lost disks or a lost
 region destroy the record of a delivery, and the key has the state from before that delivery,
-nothing differs and the consumer's copy of the key stays wrong. The exact condition is in
-``simulator/checks/readers/lost_deliveries.py``.
+nothing differs and the consumer's copy of the key would stay wrong. Workers therefore raise
+``ChangesLost`` after such a loss (``receipt_losses.py``), or if their lease has gone back in time.
 """

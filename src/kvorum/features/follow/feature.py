@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from kvorum.base.durations import LONG_POLL, QUERY_TIMEOUT
@@ -16,17 +17,21 @@ from kvorum.errors import (
 )
 from kvorum.features.follow.backlog import COMPONENT, Backlog
 from kvorum.features.follow.catalog import Catalog
+from kvorum.features.follow.receipt_losses import FootprintCheck, decode_footprint, report_disk
 from kvorum.features.follow.survey import Surveys
 from kvorum.features.follow.waiting import WaitingSurvey
 from kvorum.features.table_activity import suits_consumers
 from kvorum.features.targeted_search import TargetedSearch
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
+from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.stored_record import partition_key_of
 from kvorum.model.tables import CONSUMERS, TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.health.synced_writes import has_synced_writes
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests, failure_frame
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, readers
 from kvorum.protocol.shared_state import SharedState
@@ -262,6 +267,8 @@ class Consumers(Feature):
         if query.receipts_table not in self._backlogs:
             raise QuorumNotMet(f"this node has not heard of the consumer {consumer.name!r} yet")
         table = self._core.tables.live(consumer.table_id).name
+        receipts = self._core.tables.live(self._backlogs[query.receipts_table].receipts_id)
+        footprint = decode_footprint(query.footprint)
         admitted = self._admit(client, query.request, consumer.table_id)
 
         def respond(total: LocalCandidates) -> None:
@@ -274,12 +281,22 @@ class Consumers(Feature):
                 total.is_searching or total.is_full,
                 total.in_first_scan,
                 suits_consumers(self._core) and not total.refused,
+                has_receipts=total.has_receipts,
             )
+            check = FootprintCheck(self._core, self._surveys.disks, receipts, footprint)
+            response.loss = check.loss()
+            response.footprint = b"" if response.loss else check.updated()
             admitted.respond(encode(response))
 
         until = self._core.env.now + min(query.wait_ms * 1000, LONG_POLL.us)
         self._survey_until(
-            admitted, query.receipts_table, query.limit, until, respond, query.may_skip
+            admitted,
+            query.receipts_table,
+            query.limit,
+            until,
+            respond,
+            query.may_skip,
+            query.confirms_end,
         )
 
     def _admit(self, client: ClientChannel, number: int, reads: bytes = b"") -> OpenRequest:
@@ -294,6 +311,7 @@ class Consumers(Feature):
         until: int,
         on_done: Callable[[LocalCandidates], None],
         may_skip: bool = False,
+        confirms_end: bool = False,
     ) -> None:
         """Repeat a survey until it has candidates or, if ``limit`` is 0, until they are counted."""
 
@@ -314,27 +332,57 @@ class Consumers(Feature):
             targeted = None
             if may_skip and tables:
                 targeted = TargetedSearch(self._core, tables, receipts_table)
-            self._surveys.begin(request, receipts_table, limit, targeted, on_total)
+            self._surveys.begin(request, receipts_table, limit, targeted, on_total, confirms_end)
 
         WaitingSurvey(self._core, request, survey, is_final, on_done).begin(tables, until)
 
     def _serve(self, member: int, query: LocalCandidatesQuery) -> LocalCandidates:
+        """Return this node's candidates, and describe its disk."""
+        response = self._candidates(query)
+        response.disk = report_disk(self._core)
+        return response
+
+    def _candidates(self, query: LocalCandidatesQuery) -> LocalCandidates:
         """Return this node's candidates in the requested partitions that it can serve."""
-        backlog = self._backlogs.get(query.receipts_table)
+        core, backlog = self._core, self._backlogs.get(query.receipts_table)
         if backlog is None or backlog.has_failed:
             return LocalCandidates(query.request, query.partitions)
         served: list[int] = []
         refused: list[int] = []
         lowest = Standing.COMPLETE if query.caught_up_only else Standing.CATCHING_UP
         for number in query.partitions:
-            (served if self._core.partitions.standing(number) >= lowest else refused).append(number)
+            standing = core.partitions.standing(number)
+            may_serve = standing >= lowest or (
+                query.confirms_end
+                and standing is Standing.CATCHING_UP
+                and has_synced_writes(core, number)
+            )
+            (served if may_serve else refused).append(number)
         try:
             response = backlog.report(served, max(0, min(query.limit, CANDIDATES_MAX)))
         except Exception as error:
             backlog.on_error(error)
             return LocalCandidates(query.request, query.partitions)
         response.request, response.refused = query.request, refused
+        response.has_receipts = core.records.table_stats.of(backlog.receipts_id)[0] > 0
+        if query.confirms_end and served and not response.candidates:
+            self._add_unapplied(response, backlog.table_id, query.limit)
         return response
+
+    def _add_unapplied(self, response: LocalCandidates, table_id: bytes, limit: int) -> None:
+        """Offer the keys of an atomic table's writes that may be committed, but are not applied."""
+        core = self._core
+        kind = core.kinds.get(core.tables.live(table_id).resolution)
+        if kind is None:
+            return
+        pending = kind.pending_writes(table_id, 0, core.ring.partitions)
+        if pending is None:
+            response.is_searching = True
+            return
+        response.candidates = [
+            (partition_key_of(stored), key[SORT_KEY_OFFSET:], b"")
+            for key, stored in islice(pending.records.items(), max(0, limit))
+        ]
 
 
 def _fill_in(entry: ConsumerEntry, total: LocalCandidates) -> None:

@@ -4,10 +4,13 @@ A *segment* is a run of partitions with the same owners. The rules follow those 
 (``protocol/requests/quorum_read.py``):
 
 - ``r`` owners must respond that have caught up. A damaged record does not count for its key.
-- If there are too few, all other owners are asked, and one complete owner in another region. If
-  one of them is unavailable, the listing tells the client that it may miss acknowledged writes.
-- Fallback nodes are not asked, because they lack all but the latest writes. With fewer than ``r``
-  owners, the listing fails unless another region stands in, or the client accepts a partial result.
+- If there are too few, all other owners are asked, and one complete owner in another region. An
+  owner that has merely crashed then counts. One that has lost its data counts only if all owners
+  have responded, or if none of them has data and the other region has responded.
+- Fallback nodes do not count, because they lack all but the latest writes. With fewer than ``r``
+  owners, the listing fails unless the client accepts a partial result.
+- The nodes that have hints for the owners are asked first, and the keys of those hints are read
+  with gets (``protocol/requests/hint_read.py``).
 - An atomic table needs a majority of voting owners in the primary region, or else all its owners,
   as an election does. They need not have caught up after a crash (``health/synced_writes.py``).
 
@@ -32,7 +35,7 @@ class Quorum(NamedTuple):
 
     r: int
     is_atomic: bool
-    allows_remote: bool  # Whether another region may stand in for unavailable owners.
+    is_synced: bool  # Whether the table's writes are on the disks of a quorum when they succeed.
     allows_partial: bool  # Whether one owner is enough, and unreadable records are skipped.
 
 
@@ -59,6 +62,21 @@ class Segment:
         self.r = len(owners) // 2 + 1 if quorum.is_atomic else min(quorum.r, len(owners))
         self.tried: set[int] = set()
         self.results: dict[int, ScannedRange] = {}
+        self.asked_holders: set[int] = set()
+        self.hinted: list[KeyPair] = []  # The keys for which those members have hints.
+
+    def next_holders(self, known: list[int]) -> list[int]:
+        """Return the holders of hints that must be asked next. The owners are then asked again."""
+        named = [one for result in self.results.values() for one in result.hint_holders]
+        holders = sorted({*known, *named} - self.asked_holders)
+        if holders:
+            self.asked_holders.update(holders)
+            self.tried, self.results = set(), {}
+        return holders
+
+    def add_hints(self, result: ScannedRange) -> None:
+        self.hinted += result.pending
+        self.end = min(self.end, result.end)
 
     def add(self, member: int, result: ScannedRange) -> None:
         self.results[member] = result
@@ -70,6 +88,12 @@ class Segment:
             for member, result in self.results.items()
             if member in members and result.standing >= lowest
         ]
+
+    @property
+    def _with_data(self) -> list[int]:
+        """The owners that have responded, and have kept their data."""
+        results = self.results
+        return [one for one in self.owners if one in results and not results[one].is_incomplete]
 
     def _count(self, members: list[int], lowest: Standing) -> int:
         """Return how many of the members have read every key, with at least the given standing."""
@@ -104,16 +128,16 @@ class Segment:
         if quorum.is_atomic:
             if intact == len(owners):
                 return 0
-        elif intact == len(owners) and (has_remote or not self.remote):
+            if intact and responded == len(owners) and has_history:
+                return MAY_MISS  # Records are damaged on most owners, but each has an intact one.
+        elif intact and responded == len(owners) and (has_history or not self.remote):
             return 0  # Catching up could only bring writes from the replicas that were read.
-        elif intact >= self.r and has_history:
-            return MAY_MISS
-        elif has_remote and quorum.allows_remote:
-            return FALLBACK_READ
-        if intact and responded == len(owners) and has_history:
-            return MAY_MISS  # Records are damaged on most owners, but each has an intact replica.
+        elif self._count(self._with_data, Standing.CATCHING_UP) >= self.r or (
+            intact >= self.r and has_remote and not self._with_data
+        ):
+            return 0 if quorum.is_synced else MAY_MISS
         if quorum.allows_partial and has_history:
-            return FALLBACK_READ
+            return MAY_MISS if intact >= self.r and not quorum.is_atomic else FALLBACK_READ
         if responded < self.r:
             cause = f"only {responded} of the required {self.r} responded"
         elif intact < self.r:
@@ -129,7 +153,8 @@ class Segment:
         if self.missing <= 0:
             results = self._with_standing(self.owners, Standing.COMPLETE)
         lists = [self._before_end(result, position_of) for result in results]
-        disputed = {key for one in results for key in one.pending if position_of(key) < self.end}
+        pending = self.hinted + [key for one in results for key in one.pending]
+        disputed = {key for key in pending if position_of(key) < self.end}
         if not disputed and lists.count(lists[0]) == len(lists):
             return lists[0], disputed
         keys = disputed.union(*lists)

@@ -18,12 +18,13 @@ from kvorum.features.listing.local_replica import (
     pending_writes,
     standing_for_table,
 )
-from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS, table_id_of
 from kvorum.model.records.liveness import is_live
-from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
+from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of, record_offset
 from kvorum.protocol.background.scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import PendingWrites
+from kvorum.protocol.health.synced_writes import has_kept_data
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
@@ -135,6 +136,8 @@ class KeyScans(Task):
     def _advance(self, scan: _Scan, allowance: int) -> int:
         """Take one step of a scan, and return its cost."""
         query = scan.query
+        if query.scans_hints:
+            return self._advance_in_hints(scan, min(allowance // RECORD_READ + 1, ROWS_MAX))
         if scan.pending is None:
             start, end = query.ranges[0][0], query.ranges[-1][1]
             scan.pending = pending_writes(self._core, query.table_id, start, end)
@@ -148,6 +151,25 @@ class KeyScans(Task):
         cost = self._read_chunk(
             scan, scan.pending, min(allowance // RECORD_READ + 1, scan.rows_max)
         )
+        scan.cost += cost
+        return cost
+
+    def _advance_in_hints(self, scan: _Scan, records: int) -> int:
+        """Report the keys of the next hints as pending writes, and return the cost."""
+        query = scan.query
+        if scan.is_between_ranges:
+            start = query.ranges[len(scan.ranges)][0]
+            scan.ranges.append(ScannedRange(start, Standing.COMPLETE, [], [], []))
+        result, end = scan.ranges[-1], query.ranges[len(scan.ranges) - 1][1]
+        chunk = self._core.replica_handler.chunks.read(result.end, end, False, True, records)
+        result.end = chunk.end
+        for key, stored in chunk.stored_records.items():
+            partition_key, sort_key = partition_key_of(stored), key[SORT_KEY_OFFSET:]
+            if table_id_of(key) == query.table_id and partition_key.startswith(query.prefix):
+                result.pending.append((partition_key, sort_key))
+                scan.size += len(partition_key) + len(sort_key)
+                scan.count += 1
+        cost = (len(chunk.stored_records) + 1) * RECORD_READ
         scan.cost += cost
         return cost
 
@@ -196,6 +218,13 @@ class KeyScans(Task):
         if pending.unknown and not pending.unknown.isdisjoint(partitions):
             standing = min(standing, Standing.CATCHING_UP)
         result.standing = min(result.standing, standing)
+        if standing < Standing.COMPLETE:
+            result.is_incomplete |= not all(has_kept_data(core, number) for number in partitions)
+        if core.hint_holders.is_active:
+            holders = set(result.hint_holders)
+            for number in partitions:
+                holders.update(core.hint_holders.holders_for(number, [core.me]))
+            result.hint_holders = tuple(sorted(holders))
         if standing is Standing.UNUSABLE:
             scan.ranges[-1] = ScannedRange(end, standing, [], [], [])
         return scanner.cost

@@ -77,32 +77,45 @@ class KeySurvey:
         if not self._request.is_awaited:
             self._request.abandon()
             return
-        wanted: dict[int, list[Segment]] = {}
+        # The segments for each member, and for whether it scans its hints instead of its records.
+        wanted: dict[tuple[int, bool], list[Segment]] = {}
         for segment in self.segments:
-            for member in segment.next_members(self.failures):
-                segment.tried.add(member)
-                wanted.setdefault(member, []).append(segment)
+            holders = [] if self._quorum.is_atomic else segment.next_holders(self._holders(segment))
+            for member in holders or segment.next_members(self.failures):
+                if not holders:
+                    segment.tried.add(member)
+                wanted.setdefault((member, bool(holders)), []).append(segment)
         if not wanted:
             self._on_done(self)
             return
         self._awaited = len(wanted)
-        for member, segments in wanted.items():
-            self._ask(member, segments)
+        for (member, scans_hints), segments in wanted.items():
+            self._ask(member, segments, scans_hints)
 
-    def _ask(self, member: int, segments: list[Segment]) -> None:
+    def _holders(self, segment: Segment) -> list[int]:
+        holders = self._core.hint_holders
+        numbers = segment.partitions if holders.is_active else ()
+        return [member for number in numbers for member in holders.holders_of(number)]
+
+    def _ask(self, member: int, segments: list[Segment], scans_hints: bool) -> None:
         core, query = self._core, self._query
         ranges = [(segment.start, segment.end) for segment in segments]
         scan = KeyScanQuery(
             0, query.table_id, query.prefix, ranges, query.limit, self._epoch, query.skips_sort_keys
         )
-        on_result = partial(self._on_result, member, segments)
+        scan.scans_hints = scans_hints
+        on_result = partial(self._on_result, member, segments, scans_hints)
         if member == core.me:
             self._scans.start(scan, on_result, self._request)
         elif not core.queries.ask(member, scan, KeyScanResponse, on_result, SCAN_TIMEOUT.us):
             on_result(NoResponse.DISCONNECTED)
 
     def _on_result(
-        self, member: int, segments: list[Segment], result: KeyScanResponse | NoResponse
+        self,
+        member: int,
+        segments: list[Segment],
+        scans_hints: bool,
+        result: KeyScanResponse | NoResponse,
     ) -> None:
         with self._request:
             if isinstance(result, NoResponse):
@@ -110,23 +123,30 @@ class KeySurvey:
             elif not result.ranges:
                 self.failures[member] = result.text
             else:
-                self._add(member, segments, result)
+                self._add(member, segments, scans_hints, result)
             self._awaited -= 1
             if not self._awaited:
                 self._next_round()
 
-    def _add(self, member: int, segments: list[Segment], response: KeyScanResponse) -> None:
+    def _add(
+        self, member: int, segments: list[Segment], scans_hints: bool, response: KeyScanResponse
+    ) -> None:
         """Add a member's results, and drop the segments that its scan has not reached."""
         for segment, scanned in zip(segments, response.ranges, strict=False):
             # An owner that has not heard of a move does not know whether it has to catch up.
-            is_outdated = response.epoch < self._epoch and any(
-                self._entries[partition].epoch > response.epoch for partition in segment.partitions
+            is_outdated = (
+                not scans_hints
+                and response.epoch < self._epoch
+                and any(self._entries[one].epoch > response.epoch for one in segment.partitions)
             )
             if is_outdated or scanned.standing is Standing.UNUSABLE or scanned.end <= segment.start:
                 continue
             if scanned.end < segment.end:
                 self._end_at(scanned.end)
-            segment.add(member, scanned)
+            if scans_hints:
+                segment.add_hints(scanned)
+            else:
+                segment.add(member, scanned)
         if len(response.ranges) < len(segments):
             self._end_at(segments[len(response.ranges)].start)
 

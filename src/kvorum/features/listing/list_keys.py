@@ -1,9 +1,9 @@
 """Lists the keys of a table, page by page, in ring order, with a read quorum.
 
 The coordinator merges the keys of ``r`` owners of each partition (``key_survey.py``). A key is
-*disputed* if only some of them have a value for it, or if a Raft log has an unapplied write of it.
-The coordinator reads such a key with a get, which tells a new key from a deleted one, and repairs
-the replicas.
+*disputed* if only some of them have a value for it, or if a hint or a Raft log has an unapplied
+write of it. The coordinator reads such a key with a get, which tells a new key from a deleted one,
+and repairs the replicas.
 
 A page ends when it is full or has taken long, so that the client sees progress. No state is kept
 between pages, so a restore, a dropped table, a moved partition or a lost region simply affects the
@@ -25,7 +25,7 @@ from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import EXAMINED_MAX, KeyScans
 from kvorum.features.listing.key_survey import KeySurvey
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.quorum import Resolution
+from kvorum.model.quorum import Durability, Resolution
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -94,9 +94,8 @@ class KeyListing(Feature):
         if not 0 <= query.r <= core.ring.n:
             raise BadRequest(f"r={query.r} must be between 1 and n={core.ring.n}")
         self.requests.make_room(client, LISTINGS_MAX, "listings of keys")
-        is_sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
-        allows_partial = is_sloppy and query.sloppy != DEFAULT
-        quorum = Quorum(query.r or table.r, is_atomic, is_sloppy, allows_partial)
+        is_synced = table.durability >= Durability.QUORUM
+        quorum = Quorum(query.r or table.r, is_atomic, is_synced, query.sloppy not in (0, DEFAULT))
         with self.requests.admit(client, query.request, query.table_id) as request:
             KeyPage(core, self.scans, request, query, quorum).survey()
 
@@ -193,9 +192,7 @@ class KeyPage:
         core = self._core
         if self._quorum.is_atomic:
             return False
-        if segment.missing > 0 and any(map(core.ring.others, segment.partitions)):
-            return True
-        if segment.missing > 0 or segment.r == len(segment.owners):
+        if segment.r == len(segment.owners):
             return any(core.ring.entries[number].passed for number in segment.partitions)
         if segment.r > 1 or core.me not in segment.results:
             return False

@@ -49,9 +49,13 @@ def standing_for_table(core: Core, table_id: bytes, numbers: range, epoch: int) 
 
 
 def damaged_keys(core: Core, table_id: bytes, start: bytes, end: bytes) -> list[bytes]:
-    """Return the engine keys of the damaged records that a scan of a range has just skipped."""
+    """Return the engine keys of the damaged records that a scan of a range has just skipped.
+
+    The keys of a lost leaf are unknown, so its first key stands for them.
+    """
     quarantined = core.store.buffer.quarantined()
-    return [key for key in quarantined if start <= key < end and table_id_of(key) == table_id]
+    keys = [key for key in quarantined if start <= key < end and table_id_of(key) == table_id]
+    return keys + core.records.lost_leaves.starts_between(start, end)
 
 
 def pending_writes(core: Core, table_id: bytes, start: bytes, end: bytes) -> PendingWrites | None:

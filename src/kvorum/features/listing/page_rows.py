@@ -49,7 +49,15 @@ def needs_gets(core: Core, table: RequestSettings, partition: int) -> bool:
     return bool(
         core.ring.entries[partition].passed
         or (table.resolution is Resolution.ATOMIC and core.ring.others(partition))
+        or _awaits_hints(core, table.id, range(partition, partition + 1))
     )
+
+
+def _awaits_hints(core: Core, table_id: bytes, partitions: range) -> bool:
+    """Return whether a table's writes may still be in hints, which only gets include."""
+    holders = core.hint_holders
+    is_plain = holders.is_active and table_id in core.registry.plain
+    return is_plain and any(map(holders.holders_of, partitions))
 
 
 def counts_for_reads(core: Core, start: bytes, end: bytes, epoch: int) -> bool:
@@ -70,6 +78,8 @@ def read_chunk(
     except EngineFailed:
         return None  # The client's listing of keys will use another owner, or report the error.
     if damaged_keys(core, table_id, start, scanner.at):
+        return None
+    if _awaits_hints(core, table_id, partitions_between(core.ring, start, scanner.at)):
         return None
     return stored_records if counts_for_reads(core, start, scanner.at, epoch) else None
 

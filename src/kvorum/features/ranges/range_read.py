@@ -49,6 +49,7 @@ from kvorum.model.request_settings import RequestSettings
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, count_duration, record_latency
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.health.synced_writes import has_kept_data
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, ReplicaUse
@@ -56,7 +57,13 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import ABSENT, response_frame
 from kvorum.protocol.requests.local_get import GetResult, local_get
-from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS, LocalState, RestartableRead
+from kvorum.protocol.requests.quorum_read import (
+    RESPONSE_FLAGS,
+    SLOPPY_ADVICE,
+    LocalState,
+    RestartableRead,
+    reads_substitutes,
+)
 from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import bad_get
@@ -64,7 +71,7 @@ from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import MALFORMED, RESPONSIVE, Link, ReplyHandler, pack_range
-from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, WHOLE_RECORD, get_frame
+from kvorum.wire.client_frames import LEADER_SCAN, WHOLE_RECORD, get_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
@@ -76,6 +83,7 @@ from kvorum.wire.messages.ranges import (
     RangeChunkResponse,
     RangeQuery,
     RangeRow,
+    decode_chunk_query,
     decode_chunk_response,
     encode_chunk_message,
 )
@@ -256,8 +264,7 @@ class OwnerConnections(ReplyHandler):
     """Delays a page until the connections to its owners are open or have failed.
 
     In a large cluster, a node connects to most other nodes only on demand. Without this delay, the
-    read would treat unconnected owners as unavailable and query fallback nodes. Those have no
-    records for the range, so the result would be empty.
+    read would treat unconnected owners as unavailable.
     """
 
     __slots__ = ("_page", "_pending")
@@ -365,13 +372,21 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def merge_remote(self, generation: int, record: bytes) -> bool:
-        """Merge a chunk from an owner in another region. Return False if records may be missing."""
+        """Merge a chunk that does not count toward ``r``. Return False if it may lack records."""
         try:
             answer = decode_chunk_response(record)
             self._merge_rows(answer)
         except (RangeChunkInvalid, RecordInvalid):
             return False
         return not answer.catching_up
+
+    @override
+    def merge_local(self, hinted: bool) -> None:
+        chunks, query = self.core.replica_handler.chunks, decode_chunk_query(self._encoded_query)
+        try:
+            self._merge_rows(chunks.compare(self._first, query, False, hinted))
+        except EngineFailed:
+            self.local_state = LocalState.UNUSABLE
 
     # Responses of peers.
 
@@ -434,6 +449,8 @@ class RangeChunkCoordinator(RestartableRead):
         if self.answered:
             self.repair_replicas()
         if answer is not None and answer.catching_up:
+            if answer.is_incomplete:
+                self.incomplete |= self.replicas.bits[peer]
             self.count_catching_up(self.replicas.bits[peer])
         else:
             self.count_response(self.replicas.bits[peer])
@@ -469,7 +486,7 @@ class RangeChunkCoordinator(RestartableRead):
             self.page.may_retry = False
             self.core.timers.at(self.env.now + PEER_WAIT.us, self.page.retry)
             return
-        text = self.refusal_text(why)
+        text = self.refusal_text(why) + (f". {SLOPPY_ADVICE}" if self.is_exact else "")
         with self.page.request:
             self.page.ranges.refuse(self.page, QuorumNotMet(text))
             self.repair_replicas()
@@ -650,7 +667,8 @@ class RangeReads(Feature):
             # skips this lookup, because it forwards gets to an owner. Range reads are not
             # forwarded, so the lookup is needed here.
             requests.replica_sets.add_remote_owners(replicas, partition)
-        sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
+        settings = RequestSettings(table)
+        sloppy = reads_substitutes(settings, query.sloppy, replicas)
         fallback_view = replicas.fallback_view
         standing = core.partitions.standing(partition)
         if standing is Standing.UNUSABLE and sloppy and fallback_view is not None:
@@ -669,13 +687,21 @@ class RangeReads(Feature):
                 # the read relies on the other owners.
                 pass
             else:
-                may_lack_writes = standing is not Standing.COMPLETE or chunk.damaged
-                local_state = LocalState.CATCHING_UP if may_lack_writes else LocalState.COMPLETE
-        read = RangeChunkCoordinator(
-            core, page, chunk, replicas, RequestSettings(table), generation
-        )
+                local_state = self._local_state(partition, standing, chunk)
+        read = RangeChunkCoordinator(core, page, chunk, replicas, settings, generation)
         requests.open.append(read)
         read.start(local_state)
+
+    def _local_state(self, partition: int, standing: Standing, chunk: RangeChunk) -> LocalState:
+        if chunk.damaged:
+            # A read accepts incomplete replicas if all owners respond, but one of them must then
+            # have the records that are missing here.
+            is_alone = self._core.ring.owners(partition) == (self._core.me,)
+            return LocalState.UNUSABLE if is_alone else LocalState.INCOMPLETE
+        if standing is Standing.COMPLETE:
+            return LocalState.COMPLETE
+        is_kept = has_kept_data(self._core, partition)
+        return LocalState.CATCHING_UP if is_kept else LocalState.INCOMPLETE
 
     def _read_local(self, page: RangePage, hinted: bool) -> RangeChunk:
         """Read this node's version of a page's next chunk. Raises ``EngineFailed``."""

@@ -32,6 +32,7 @@ from kvorum.wire.messages.membership_changes import (
     MoveProgressReport,
     RecoverQuery,
     SpreadQuery,
+    Survivors,
 )
 from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
 
@@ -61,6 +62,7 @@ class Rebalancing(Feature):
             **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.paxos.on_message),
             ForgetQuery: self.forgetting.on_query,
             ForgetResponse: self._core.queries.on_response,
+            Survivors: self.disk_losses.on_survivors,
             MoveProgressReport: controller.on_report,
             MoveProgressQuery: lambda member, query: MoveProgressReport(
                 controller.liveness_report()
@@ -90,7 +92,7 @@ class Rebalancing(Feature):
             core.ring.view, core.members.gone
         )
         self.controller.schedule_dead_check()
-        self.disk_losses.release_survivors()
+        self.disk_losses.on_probe_interval()
         self.forgetting.check()
 
     @property

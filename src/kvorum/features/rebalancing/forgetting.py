@@ -6,9 +6,11 @@ every other node of those partitions, and every voter that is up, confirms that:
 
 - it considers the member dead too, so that a partial network partition removes nobody;
 - its replicas are complete, and it has delivered its hints; and
-- it knows of no lost disk that may have left a write only on the member (``disk_losses.py``).
+- it knows of no crash, lost disk or table with ``w=1`` that may have left a write only on the
+  member (``disk_losses.py``).
 
-A write that is on a second disk therefore survives. In particular, two dead members that share a
+Every acknowledged write therefore survives, unless its own request has asked for ``w=1``. A node
+that is cut off can accept such a write, so no other node can know of it. Two dead members sharing a
 partition are never forgotten, because together they may have been a write quorum. The exception is
 the nodes of one machine, which count only once toward a quorum. They are forgotten together,
 because each would otherwise be a survivor of the other's lost disk. A dead zone of several machines
@@ -19,7 +21,7 @@ alone may have been isolated. They use their monotonic clocks, so a restart can 
 period.
 
 The confirmations apply to one epoch, and the planner keeps no other state. The resulting topology
-is the one that ``kvorum remove --lost`` proposes, so backups and older nodes know how to handle it.
+is the one that ``kvorum remove --lost`` proposes, so backups know how to handle it.
 Atomic tables do not depend on the member, because a draining node is in no Raft group.
 """
 
@@ -152,6 +154,10 @@ class Forgetting:
             names = _names(topology, unknown)
             self._obstacles[member] = f"these nodes are not connected: {names}"
             return
+        # Compatibility with 0.8.0: its nodes do not object after a crash.
+        if outdated := [node for node in asked if core.peer_features.is_outdated(node)]:
+            self._obstacles[member] = f"these nodes are not upgraded: {_names(topology, outdated)}"
+            return
         query = ForgetQuery(0, member.id, topology.epoch)
         conclude = partial(self._conclude, group, member, query)
         core.queries.ask_all(dict.fromkeys(asked, query), ForgetResponse, conclude)
@@ -208,7 +214,7 @@ class Forgetting:
 
     def _is_overdue(self, member: int) -> bool:
         members = self._core.members
-        down_us = self._core.env.now - members.since(member)
+        down_us = self._core.env.now - members.abandoned_since(member)
         return member in members.gone and down_us >= self._period_us
 
     def _objections(self, query: ForgetQuery) -> Iterator[str]:
@@ -220,11 +226,8 @@ class Forgetting:
             yield "is waiting for a new topology"
         if dead not in core.members.gone:
             yield "does not consider it down"
-        if lost := self._losses.survivors.get(dead):
-            yield (
-                f"has seen {lost} lose its data too, so some writes may have no other replica. "
-                + _remedy(_names(core.ring.topology, [dead]))
-            )
+        if objection := self._losses.objection(dead):
+            yield f"{objection}. {_remedy(_names(core.ring.topology, [dead]))}"
         if not core.store.writable:
             yield "refuses writes"
         together = {node.id for node in down_together(core.ring.topology, dead, core.members.gone)}

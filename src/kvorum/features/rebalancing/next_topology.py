@@ -35,7 +35,7 @@ from kvorum.features.rebalancing.transitions import (
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import is_spread_noted, plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import PlanInvalid, check_plan

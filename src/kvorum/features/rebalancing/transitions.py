@@ -49,7 +49,7 @@ from kvorum.model.cluster.topology import (
     topology_hash,
     with_remaining_skips,
 )
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import keep_planning_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement
 

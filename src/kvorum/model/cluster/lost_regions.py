@@ -19,7 +19,7 @@ from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology, re
 from kvorum.model.cluster.topology_history import removal_note
 
 # The errors of a fenced node (one that refuses requests because its region was declared lost) start
-# with this text. Clients, including those of earlier releases, look for it, so it must not change.
+# with this text. Clients look for it, so it must not change.
 GIVEN_UP: Final = "given up as lost"
 ADDRESSES_MAX: Final = 3  # The maximum number of addresses that an error message lists.
 UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

@@ -12,7 +12,7 @@ which nodes count toward ``r`` and ``w``.
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -94,6 +94,13 @@ def make_refutation(own: MemberStatus, received: MemberStatus) -> MemberStatus |
     return msgspec.structs.replace(own, incarnation=received.incarnation + 1)
 
 
+class ConversionNotice(NamedTuple):
+    """A member's message that it is down only to convert its store."""
+
+    received_at: int
+    percent: int
+
+
 class MemberStatusTable:
     """One node's view of the status of all other members of the topology.
 
@@ -107,6 +114,8 @@ class MemberStatusTable:
         self._changed_at: dict[int, int] = {}
         # The members that are dead or have left, in the order in which they went down.
         self.gone: dict[int, None] = {}
+        # The latest notice of each member (``server/conversion_notices.py``).
+        self.conversions: dict[int, ConversionNotice] = {}
 
     def __len__(self) -> int:
         return len(self._statuses)
@@ -122,11 +131,17 @@ class MemberStatusTable:
         """Return the time at which this node last saw the member's state change."""
         return self._changed_at.get(member, self._created_at)
 
+    def abandoned_since(self, member: int) -> int:
+        """Return the time from which a member that is down has shown no sign of returning."""
+        notice = self.conversions.get(member)
+        since = self.since(member)
+        return since if notice is None else max(since, notice.received_at)
+
     def on_topology(self, members: Iterable[int], now: int) -> None:
         """Track exactly these members from now on. New members are assumed to be alive."""
         member_ids = dict.fromkeys(members)
         for member in [tracked for tracked in self._statuses if tracked not in member_ids]:
-            for table in (self._statuses, self._changed_at, self.gone):
+            for table in (self._statuses, self._changed_at, self.gone, self.conversions):
                 table.pop(member, None)
         for member in member_ids:
             if member not in self._statuses:

@@ -21,7 +21,7 @@ from xxhash import xxh3_64_intdigest
 
 from kvorum.model.cluster.regions import holders
 from kvorum.model.cluster.topology import Topology
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 
 CIRCLES: Final = 3
 

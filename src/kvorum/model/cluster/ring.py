@@ -18,7 +18,7 @@ from kvorum.model.cluster.topology import (
     changed_entries,
 )
 from kvorum.model.key_hashing import partition_of_key, partition_range, partition_shift
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 
 
 class Ring:

@@ -268,7 +268,7 @@ def make_topology(
     entropy: bytes,
     default_r: int = 2,
     default_w: int = 2,
-    default_durability: Durability = Durability.ONE,
+    default_durability: Durability = Durability.QUORUM,
 ) -> Topology:
     """Create the first topology of a new cluster. ``entropy`` is 24 random bytes.
 

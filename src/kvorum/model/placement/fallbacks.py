@@ -3,7 +3,7 @@
 While an owner is unavailable, the first fallback of each of its partitions receives its writes. The
 first fallbacks of any one owner's partitions must therefore spread that owner's load fairly over
 the other members. If this leaves a choice, a list is extended with a member of the zone that is
-least represented in it, as in the ring walk of format 1 (``legacy_fallbacks.py``).
+least represented in it, as in the ring walk of format 1 (``derived_fallbacks.py``).
 
 Replacing a fallback is cheap but not free, because the old fallback must hand over its hints. A
 first fallback is therefore replaced only if it would be overloaded after the loss of an owner or is

@@ -5,7 +5,7 @@ move most of the data, which must not start merely because nodes were upgraded. 
 owners share a machine needlessly therefore keeps planning as those releases did, until an operator
 runs ``kvorum spread``. Its plans only avoid making matters worse (``span_floor.py``).
 
-That command leaves a note in the topology's history, which older nodes preserve. So does any
+That command leaves a note in the topology's history. So does any
 membership change that makes a correct placement improvable, such as the join of a third machine.
 The note matters only until the moves have finished, so it may drop out of the history afterwards.
 """
@@ -39,7 +39,7 @@ def crowded_partitions(topology: Topology, with_moving: bool = False) -> int:
 
 
 def is_spread_noted(topology: Topology) -> bool:
-    # Text as a code: older nodes would drop a new field of the topology.
+    # Text as a code, because stored topologies have no field for this.
     return any(SPREAD_NOTE in note.why.split("; ") for note in topology.history)
 
 

@@ -33,8 +33,7 @@ FORMAT: Final = 1
 HEAD_BYTES: Final = 28
 CHECKSUM_BYTES: Final = 4
 NO_SORT_KEY: Final = b"\0\0\0\0"  # The checksum of an empty sort key.
-# A put to an atomic table uses this context to succeed only if the key has no value. Nodes of older
-# releases reject it as a truncated context.
+# A put to an atomic table uses this context to succeed only if the key has no value.
 ABSENT: Final = b"absent"
 FIRST_COUNTER: Final = b"\0\0\0\1"
 # The CRC-32 of any byte string that ends with the little-endian CRC-32 of the preceding bytes. No

@@ -23,16 +23,15 @@ from bisect import bisect
 from struct import Struct
 from typing import Final
 
-from kvorum.model.binary import Unpack, u64
+from kvorum.model.binary import Unpack
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import NEVER, is_live, live_until
 from kvorum.model.records.merge import (
-    CLOCK_AT,
     EXPIRY_AT,
-    PUT_ID_AT,
     dot_set_of,
     lacks_data,
     merge,
+    with_exact_expiry,
     with_expiry,
 )
 from kvorum.model.records.record import (
@@ -200,7 +199,7 @@ def apply_element_change(
         if name_of(value, resolution) not in elements
     ]
     if is_exact:
-        values = [_with_exact_expiry(value, expiry) for value in values]
+        values = [with_exact_expiry(value, expiry) for value in values]
     elif record and record_flags(record, 0) & EXPIRES:
         values = [with_expiry(value, expiry) for value in values]
     if not new:
@@ -225,11 +224,6 @@ def _extended(record: bytes, expiry: int, wall: int) -> int:
         return expiry
     until = live_until(record, 0) if record_flags(record, 0) & EXPIRES else NEVER
     return 0 if until == NEVER else max(until, expiry)
-
-
-def _with_exact_expiry(value: bytes, expiry: int) -> bytes:
-    """Also raise the value's timestamp by one, so that a merge prefers even an earlier expiry."""
-    return value[:CLOCK_AT] + _pack_times(u64(value, CLOCK_AT) + 1, expiry) + value[PUT_ID_AT:]
 
 
 def _visible_values(record: bytes, wall: int) -> list[bytes]:

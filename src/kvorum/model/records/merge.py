@@ -11,6 +11,7 @@ for the common cases.
 
 from typing import Final
 
+from kvorum.model.binary import u64
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
@@ -20,6 +21,7 @@ from kvorum.model.records.record import (
     Value,
     assemble,
     head_of,
+    highest_clock,
     is_repeatable,
     is_tombstone,
     lww_record,
@@ -86,9 +88,9 @@ def merge(left: bytes, right: bytes) -> bytes:
 def _merge_value(left: bytes, right: bytes) -> bytes:
     """Merge two different encodings of one write.
 
-    One of them may be a tombstone, because its data was dropped when it expired. The elements of a
-    set or map can also differ in their expiry (``crdt_set_map.py``). The one with the higher
-    timestamp wins, and for equal timestamps the one that expires later.
+    One of them may be a tombstone, because its data was dropped when it expired. They can also
+    differ in their expiry, after a ``touch`` or a change of a set or map (``crdt_set_map.py``). The
+    one with the higher timestamp wins, and for equal timestamps the one that expires later.
     """
     one, other = Value(left), Value(right)
     is_left_newer = (one.clock, not one.expiry, one.expiry) > (
@@ -103,6 +105,32 @@ def _merge_value(left: bytes, right: bytes) -> bytes:
 def with_expiry(value: bytes, expiry: int) -> bytes:
     """Return an encoded value with another expiry."""
     return value[:EXPIRY_AT] + expiry.to_bytes(8, "little") + value[PUT_ID_AT:]
+
+
+def with_exact_expiry(value: bytes, expiry: int, clock_min: int = 0) -> bytes:
+    """Also raise the value's timestamp, so that a merge prefers even an earlier expiry."""
+    clock = max(u64(value, CLOCK_AT) + 1, clock_min).to_bytes(8, "little")
+    return value[:CLOCK_AT] + clock + expiry.to_bytes(8, "little") + value[PUT_ID_AT:]
+
+
+def touch(record: bytes, tombstone: bytes, expiry: int, wall: int) -> bytes:
+    """Return ``record`` with a new expiry for the values that are neither deleted nor expired.
+
+    The values keep their dots, because a value under a new dot would survive a concurrent delete or
+    overwrite. The record only notes the dot of ``tombstone``, so that replicas see that it is
+    newer. That tombstone is stored only if no value is left.
+
+    The values take the tombstone's timestamp, so that the later of two concurrent touches wins.
+    Their timestamp exceeds all others in the record even if the coordinator's clock is behind.
+    """
+    clock = max(u64(tombstone, CLOCK_AT), highest_clock(record) + 1)
+    values: dict[bytes, bytes] = {}
+    for dot, encoded in values_by_dot(record).items():
+        if not is_tombstone(encoded) and not 0 < u64(encoded, EXPIRY_AT) <= wall:
+            values[dot] = with_exact_expiry(encoded, expiry, clock)
+    seen = dot_set_of(record)
+    seen.add(tombstone[:DOT_BYTES])
+    return encode(seen, values or {tombstone[:DOT_BYTES]: tombstone})
 
 
 def update(record: bytes | None, context: DotSet | None, value: bytes) -> bytes:

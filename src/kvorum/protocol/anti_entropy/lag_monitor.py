@@ -4,7 +4,7 @@ It probes all members, and sends them the region's *watermarks*: for each other 
 to which that region has all writes of this one.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from itertools import count
 from typing import Final
 
@@ -15,6 +15,7 @@ from kvorum.protocol.anti_entropy.watermark import Watermark
 from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.timers import Timer
+from kvorum.wire.messages import Message
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
 # The interval between lag probes is at least this value times the number of members, which limits
@@ -22,11 +23,17 @@ from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000
 
 
+def probe_interval_us(probed: Sized) -> int:
+    """Return the time between two probes of all the given members."""
+    return max(LAG_PROBE_INTERVAL.us, PROBE_INTERVAL_PER_MEMBER_US * len(probed))
+
+
 def monitor_of(topology: Topology, region: str) -> int:
     """Return the member that measures the replication lag for a region.
 
     No other member takes over when that member is down. A takeover would not help, because
-    replication cannot be confirmed while any member of the region is down.
+    replication cannot be confirmed while any member of the region is down. Atomic tables are the
+    exception (``features/atomic/standby_lag.py``).
     """
     return min(
         member.id for member in topology.staying or topology.members if member.region == region
@@ -37,9 +44,16 @@ class LagMonitor:
     """Tracks the time up to which each other region has all writes of this node's region."""
 
     def __init__(
-        self, shared: SharedState, probe_locally: Callable[[int, LagProbe], LagReport]
+        self,
+        shared: SharedState,
+        probe_locally: Callable[[int, LagProbe], LagReport],
+        without: tuple[int, ...] = (),
+        as_message: Callable[[LagProbe], Message] = lambda probe: probe,
     ) -> None:
+        """A standby monitor leaves out the members ``without``, and sends its own message."""
         self._shared = shared
+        self._without = without
+        self._as_message = as_message
         self._probe_locally = probe_locally
         self._tasks = count(first_request_number(shared.env) + 1)
         # The replication progress to each other region, by the name of that region.
@@ -62,7 +76,7 @@ class LagMonitor:
         self._region_of = {
             member.id: working_region(topology, member.id) if member.state else member.region
             for member in topology.members
-            if member.state != "lost"
+            if member.state != "lost" and member.id not in self._without
         }
         self._reports = {
             member: last for member, last in self._reports.items() if member in self._region_of
@@ -84,8 +98,7 @@ class LagMonitor:
             self._watermarks[region] = watermark
 
     def _schedule(self) -> None:
-        interval = max(LAG_PROBE_INTERVAL.us, PROBE_INTERVAL_PER_MEMBER_US * len(self._region_of))
-        self._timer.start(interval)
+        self._timer.start(probe_interval_us(self._region_of))
 
     def _probe_all(self) -> None:
         shared, env = self._shared, self._shared.env
@@ -95,7 +108,7 @@ class LagMonitor:
             if member == shared.me:
                 self.on_report(member, self._probe_locally(member, self._probe_for(member)))
             else:
-                env.send(member, self._probe_for(member))
+                env.send(member, self._as_message(self._probe_for(member)))
         self._schedule()
 
     def _probe_for(self, member: int) -> LagProbe:

@@ -27,6 +27,8 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, TargetState
 
 Route = tuple[str, str]  # A source region and a target region.
+# Begins the step ``DRAIN`` on this node, and returns a function that says whether it has finished.
+Drain = Callable[[], Callable[[], bool]]
 
 
 class _LocalWatermark(NamedTuple):
@@ -42,6 +44,14 @@ class _Task(NamedTuple):
     number: int
     is_done: Callable[[], bool]
     comparison: Comparison | None = None
+
+
+class Measurement:
+    """The state of one series of probes on this node."""
+
+    def __init__(self) -> None:
+        self.watermarks: dict[Route, _LocalWatermark] = {}
+        self.tasks: dict[Route, _Task] = {}
 
 
 class ReplicationLag:
@@ -64,8 +74,10 @@ class ReplicationLag:
         self._hints = hints
         # The writes that this node is sending to each other region, by the name of that region.
         self._streams: dict[str, RegionStream] = {}
-        self._watermarks: dict[Route, _LocalWatermark] = {}
-        self._tasks: dict[Route, _Task] = {}
+        # The measurement for all tables, followed by those that cover only atomic tables.
+        self._all_tables = Measurement()
+        self._measurements = [self._all_tables]
+        self._requested: list[Comparison] = []  # The comparisons that features are waiting for.
         self._monitor: LagMonitor | None = None
         self.on_topology()
 
@@ -81,12 +93,13 @@ class ReplicationLag:
             for region in regions
             if region != ring.region
         }
-        self._watermarks = {
-            (source, target): known
-            for (source, target), known in self._watermarks.items()
-            if source in regions and target in regions
-        }
-        self._tasks.clear()
+        for measurement in self._measurements:
+            measurement.watermarks = {
+                (source, target): known
+                for (source, target), known in measurement.watermarks.items()
+                if source in regions and target in regions
+            }
+            measurement.tasks.clear()
         is_monitor = (
             bool(ring.remote_entries) and monitor_of(ring.topology, ring.region) == shared.me
         )
@@ -102,13 +115,26 @@ class ReplicationLag:
 
     def between(self, source: str, target: str) -> int | None:
         """Return the lag from ``source`` to ``target``, one of which is this node's region."""
-        known = self._watermarks.get((source, target))
+        known = self._all_tables.watermarks.get((source, target))
         return None if known is None else self._shared.env.now - known.watermark
 
     def last_heard(self, source: str) -> int | None:
         """Return the lag from ``source`` to this region at the last contact with ``source``."""
-        known = self._watermarks.get((source, self._shared.ring.region))
+        known = self._all_tables.watermarks.get((source, self._shared.ring.region))
         return None if known is None else known.heard_at - known.watermark
+
+    def add_measurement(self) -> Measurement:
+        """Return the state for the probes of one standby monitor, to be passed to ``respond``."""
+        self._measurements.append(Measurement())
+        return self._measurements[-1]
+
+    def best_watermark(self, source: str, target: str) -> _LocalWatermark | None:
+        """Return the latest watermark and contact of any measurement, for atomic tables."""
+        found = [one.watermarks.get((source, target)) for one in self._measurements]
+        known = [one for one in found if one is not None]
+        if not known:
+            return None
+        return _LocalWatermark(max(known).watermark, max(one.heard_at for one in known))
 
     # Writes that are sent to other regions as they happen.
 
@@ -150,12 +176,16 @@ class ReplicationLag:
         Store the replication progress that the probe reports, do the verification steps that it
         requests, and return this node's report.
         """
+        return self.respond(self._all_tables, probe, self._drain)
+
+    def respond(self, measurement: Measurement, probe: LagProbe, drain: Drain) -> LagReport:
+        """Like ``on_probe``, for any measurement."""
         shared, store = self._shared, self._shared.store
         progress: list[TargetProgress] = []
         if probe.epoch == shared.ring.epoch:
             for target in probe.targets:
-                self._learn(probe, target)
-                progress.append(self._progress(probe.source, target))
+                self._learn(measurement, probe, target)
+                progress.append(self._progress(measurement, probe.source, target, drain))
         return LagReport(
             probe_sent_at=probe.sent_at,
             epoch=shared.ring.epoch,
@@ -173,22 +203,26 @@ class ReplicationLag:
             partition.complete for partition in awaiting if partition.role == ReplicaRole.OWNER
         )
 
-    def _learn(self, probe: LagProbe, target: TargetState) -> None:
+    def _learn(self, measurement: Measurement, probe: LagProbe, target: TargetState) -> None:
         route, now = (probe.source, target.region), self._shared.env.now
-        known = self._watermarks.pop(route, None)
+        known = measurement.watermarks.get(route)
         if target.revoked:
+            for each in self._measurements:
+                each.watermarks.pop(route, None)
             return
         watermarks = [] if known is None else [known.watermark]
         if target.lag is not None and probe.nonce == self._shared.store.nonce:
             watermarks.append(min(probe.reported_at - target.lag, now))
         if watermarks:
-            self._watermarks[route] = _LocalWatermark(max(watermarks), now)
+            measurement.watermarks[route] = _LocalWatermark(max(watermarks), now)
 
-    def _progress(self, source: str, target: TargetState) -> TargetProgress:
+    def _progress(
+        self, measurement: Measurement, source: str, target: TargetState, drain: Drain
+    ) -> TargetProgress:
         route, now = (source, target.region), self._shared.env.now
-        task = self._tasks.get(route)
+        task = measurement.tasks.get(route)
         if task is None or task.number != target.task:
-            task = self._tasks[route] = self._begin(target)
+            task = measurement.tasks[route] = self._begin(target, drain)
         finished = task.number if task.is_done() else 0
         stream = self._streams.get(target.region)
         # This node is itself in the target region, so it has no cross-region writes to that region
@@ -215,15 +249,24 @@ class ReplicationLag:
 
     @property
     def comparisons(self) -> list[Comparison]:
-        """The anti-entropy comparisons that this node must finish so that the lag is verified."""
-        return [task.comparison for task in self._tasks.values() if task.comparison is not None]
+        """The anti-entropy comparisons that this node must finish for the lag, or on request."""
+        tasks = [task for one in self._measurements for task in one.tasks.values()]
+        return [task.comparison for task in tasks if task.comparison is not None] + self._requested
 
-    def _begin(self, target: TargetState) -> _Task:
+    def request(self, comparison: Comparison) -> None:
+        """Have anti-entropy run a comparison soon, until it is done or withdrawn."""
+        self._requested.append(comparison)
+        self._expedite(comparison)
+
+    def withdraw(self, comparison: Comparison) -> None:
+        self._requested.remove(comparison)
+
+    def _begin(self, target: TargetState, drain: Drain) -> _Task:
         if target.region == self._shared.ring.region:
             if target.step == Step.SYNC:
                 return self._sync(target.task)
         elif target.step == Step.DRAIN:
-            return self._drain(target.task)
+            return _Task(target.task, drain())
         elif target.step == Step.GATHER:
             return self._compare(target.task, self._local_owners())
         elif target.step == Step.COMPARE:
@@ -232,8 +275,8 @@ class ReplicationLag:
         # replication lag.
         return _Task(target.task, lambda: False)
 
-    def _drain(self, number: int) -> _Task:
-        """Return a task that waits until the current hints and Raft entries are applied."""
+    def _drain(self) -> Callable[[], bool]:
+        """Return a function that says whether the current hints and Raft entries are applied."""
         hints = self._hints
         pending: list[Callable[[], object]] = [
             feature.drain_writes() for feature in self._shared.features
@@ -244,7 +287,7 @@ class ReplicationLag:
             pending[:] = [remaining for remaining in pending if remaining()]
             return not pending
 
-        return _Task(number, is_done)
+        return is_done
 
     def _local_owners(self) -> dict[int, tuple[int, ...]]:
         """Return the owners of each moving partition that this node stores but does not own."""

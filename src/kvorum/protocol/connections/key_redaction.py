@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvorum.errors import without_secrets
-from kvorum.model.users import KEY_BYTES, OWNER, UserRegistry, key_of
+from kvorum.model.users import KEY_BYTES, NO_SALT, OWNER, UserRegistry, key_of
 
 _KEY_LENGTH: Final = -(-KEY_BYTES * 4 // 3)  # In characters of Base64, without padding.
 _LONG_WORD: Final = re.compile(rf"[A-Za-z0-9_-]{{{_KEY_LENGTH},}}")
@@ -20,7 +20,8 @@ class KeyRedaction:
         self._users = users
         self._secrets = tuple(secrets)
         self._keys: set[str] = set()
-        self._derived: set[tuple[str, int]] = set()  # The users and serial numbers of ``_keys``.
+        # The users, serial numbers and salts of ``_keys``.
+        self._derived: set[tuple[str, int, int]] = set()
         self._changes = -1  # The user registry's change counter when ``_keys`` was last updated.
 
     def redacted(self, text: str) -> str:
@@ -37,11 +38,11 @@ class KeyRedaction:
         if self._changes == self._users.changes:
             return
         self._changes = self._users.changes
-        valid = {(OWNER, 0)}
+        valid = {(OWNER, 0, NO_SALT)}
         for register in self._users.all():
             if not register.tables:
-                serials = range(register.first, register.last + 1)
-                valid.update((register.user, serial) for serial in serials)
-        for user, serial in valid - self._derived:
-            self._keys.update(key_of(secret, user, serial) for secret in self._secrets)
+                for serial in range(register.first, register.last + 1):
+                    valid.update((register.user, serial, one) for one in register.salts_of(serial))
+        for user, serial, salt in valid - self._derived:
+            self._keys.update(key_of(secret, user, serial, salt) for secret in self._secrets)
         self._derived |= valid

@@ -6,7 +6,7 @@ log position of the latest write, and runs when the log has been synced up to th
 in-memory store has no log, so its actions run immediately.
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ from kvorum.storage.store import Store
 
 
 @trait
-class AwaitsDisk(ABC):
+class AwaitsDisk:  # No ``ABC``, for the same reason as ``ReplyHandler``.
     """An object that waits for a write to reach the disk, and is told if the write fails.
 
     Pass it to ``DurabilityQueue.wait``. Exactly one of ``on_durable`` and ``on_disk_failed`` is

@@ -33,8 +33,6 @@ class Write(Enum):
     """The kinds of write that need disk space."""
 
     MOVE = auto()  # The records and the stored changes of a partition that moves to this node.
-    COPYING_CONVERSION = auto()  # A conversion whose old rows keep their space until a compaction.
-    CONVERSION = auto()  # A conversion of the layout that reuses the space of the moved rows.
     CLIENT = auto()  # A value that this node stores as the coordinator of a put.
     HINT = auto()
     RUN = auto()  # The records of a restore or a repair in bulk. They may still fit one by one.
@@ -47,8 +45,6 @@ class Write(Enum):
 # no space to flush it.
 REFUSED_FROM: Final = {
     Write.MOVE: SpaceLevel.LOW,
-    Write.COPYING_CONVERSION: SpaceLevel.LOW,
-    Write.CONVERSION: SpaceLevel.FULL,
     Write.CLIENT: SpaceLevel.FULL,
     Write.HINT: SpaceLevel.FULL,
     Write.RUN: SpaceLevel.FULL,
@@ -97,11 +93,6 @@ class DiskSpace:
         self._measure()
 
     # Measuring.
-
-    def on_converted(self, size: int) -> None:
-        """Count the bytes that a conversion has written to the engine, past the write buffer."""
-        self.meter.converted_bytes += size
-        self._credit -= size
 
     def on_probe_interval(self) -> None:
         self.meter.on_probe_interval()

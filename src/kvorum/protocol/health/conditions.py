@@ -25,6 +25,7 @@ from kvorum.protocol.replicas.actions import (
     APPEND,
     CAMPAIGN,
     CHOOSE_TOPOLOGY,
+    EXACT_READ,
     FIRST_VOTE,
     HAND_OVER,
     LEAD,
@@ -58,6 +59,8 @@ class Condition(Enum):
     # The replica may have missed a removal of tombstones, so it may contain deleted values.
     UNVERIFIED = ALL_REQUESTS | HAND_OVER, "does not serve {partitions} yet"
     CATCHING_UP = READ_QUORUM | REPORT, "is catching up in {partitions}"
+    # The replica is catching up, and may lack even its synced writes (``synced_writes.py``).
+    MISSING_DATA = EXACT_READ, "has not received the data of {partitions} yet"
     # The replica is catching up, and is also non-voting. A log's first leader would take its vote
     # as a sign that data was lost.
     REFILLING = FIRST_VOTE | CAMPAIGN | LEAD, "is refilling {partitions}"
@@ -83,6 +86,8 @@ class Condition(Enum):
     # The replica may have forgotten votes and entries, and has yet to catch up with a leader.
     NON_VOTING = MAJORITY | REPORT, "cannot vote in {partitions} yet"
     NO_MAJORITY = CAMPAIGN | APPEND, "cannot reach a majority in {partitions}"
+    # After a failover, another owner may have newer records (``features/atomic/takeover.py``).
+    TAKING_OVER = CAMPAIGN | REPORT, "is comparing {partitions} with their owners after a failover"
     # The node has just found a corrupt record as the leader.
     CORRUPT_RECORD = CAMPAIGN | LEAD, "is repairing corrupt records in {partitions}"
 

@@ -1,9 +1,9 @@
 """Detects the conditions of ``conditions.py``, except those that belong to a feature."""
 
-from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.core import Core
 from kvorum.protocol.disk.space import Write
 from kvorum.protocol.health.conditions import Condition, Conditions
+from kvorum.protocol.health.synced_writes import has_kept_data
 from kvorum.protocol.replicas.partition_state import NOT_READY
 
 
@@ -27,8 +27,8 @@ def conditions_of(core: Core) -> Conditions:
     def is_damaged() -> bool:
         return core.refills.report.is_in_place
 
-    def has_corrupt_change(_: int) -> bool:
-        return any(key.startswith(SPACE_LOG) for key in buffer.quarantined())
+    def lacks_data(number: int) -> bool:
+        return partitions.behind[number] != 0 and not has_kept_data(core, number)
 
     conditions = Conditions(partitions.forbidden, partitions.bitmap, refusal)
     for condition, applies in {
@@ -37,7 +37,6 @@ def conditions_of(core: Core) -> Conditions:
         Condition.DISK_FULL: is_full,
         Condition.SLOW_FLUSH: lambda _: not (core.store.writable or buffer.has_storage_fault),
         Condition.HUNG_DISK: lambda _: core.sync_watch.hung_us > 0,
-        Condition.CORRUPT_CHANGE: has_corrupt_change,
         Condition.LOST_STATE: lambda _: core.refills.has_lost_state and core.catch_up.count > 0,
         Condition.CLOCK_IN_DOUBT: lambda _: core.peer_clocks.is_waiting,
     }.items():
@@ -49,6 +48,7 @@ def conditions_of(core: Core) -> Conditions:
     partitions.on_change = conditions.changed
     for condition, applies in {
         Condition.DAMAGED_AND_BEHIND: lambda number: partitions.behind[number] > 0 and is_damaged(),
+        Condition.MISSING_DATA: lacks_data,
         Condition.INCOMPLETE: lambda number: not partitions.get(number).complete,
         Condition.LOST_RECORDS: lambda number: not partitions.get(number).complete and is_damaged(),
         Condition.DISK_EXHAUSTED: is_exhausted,

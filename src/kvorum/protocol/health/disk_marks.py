@@ -19,7 +19,7 @@ WITNESSES_PER_INTERVAL: Final = 8
 
 
 class _StoredMark(DiskMark):
-    """A mark in the store. Earlier releases ignore the last field, and do not write it."""
+    """A mark in the store. The marks of earlier releases lack the last field."""
 
     has_no_older_writes: bool = False
 

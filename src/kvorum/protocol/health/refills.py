@@ -6,6 +6,7 @@ from kvorum.base.durations import PEER_DAMAGE_SHOWN
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.model.keyspace import KEY_DISK_PROBE
+from kvorum.model.merkle import LEAVES
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.survey import INTACT, stores_records
 from kvorum.protocol.replicas.actions import VOUCH
@@ -144,6 +145,13 @@ class Refills:
         if report.found_at or self.kept_folders:
             shown = report if report.found_at else self.last_report
             stage, kept = shown.stage.value, self.kept_folders
-            damage.append(DamageStatus(core.name, stage, shown.reason, shown.found_at, kept))
+            reason = shown.reason
+            if lost := len(core.records.lost_leaves.numbers):
+                reason += (
+                    f"; it refuses reads in {lost} of {LEAVES} key ranges, so restore a backup, or "
+                    "review `kvorum aside list` and accept the loss with `kvorum aside discard "
+                    "--all`"
+                )
+            damage.append(DamageStatus(core.name, stage, reason, shown.found_at, kept))
         status.damage, status.damage_found = damage, report.found_at
         status.unrepaired_nodes = sum(one.is_unrepaired for one in damage)

@@ -15,6 +15,8 @@ other damage, it is unknown what else the files lack or contain, so the node pro
 5. It deletes the old files if the owners that vouched for them have not lost data in the meantime
    (``source_check.py``). Otherwise it keeps the files for an operator, and its status says so.
 
+A partition's only owner stops at step 2, and refuses to read the keys that it could not verify.
+
 The server and the simulator both run this state machine, and supply only files, connections and
 restarts. Each process has a new ``Repair``, which resumes at the stage in the stored report. Any
 method can raise `OSError`, after which the process must end.
@@ -29,7 +31,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.handover import Handover
 from kvorum.protocol.health.source_check import OldFiles, SourceCheck
-from kvorum.protocol.health.store_check import check_store
+from kvorum.protocol.health.store_check import check_only_replica, check_store
 from kvorum.protocol.health.survey import RefillSurvey, is_only_owner, is_refilled
 from kvorum.protocol.health.verdict import Files, Verdict
 from kvorum.storage.damage_report import (
@@ -218,7 +220,9 @@ class Repair:
         self._core = core
         report = self.report if self.tolerates_damage else self.stored_report()
         core.refills.inherited_votes = report.votes
-        if self.tolerates_damage:
+        if self.tolerates_damage and is_only_owner(core.ring.topology, self._me):
+            self._verify_only_replica(core)
+        elif self.tolerates_damage:
             self._enter(RepairState.VERIFYING, self.report, False)
             check_store(core)
             if self.is_at_limit or not self._has_source(self.report.engine, core.ring.topology):
@@ -234,17 +238,33 @@ class Repair:
         elif report.found_at:
             self._show_archives(report)
 
+    def _verify_only_replica(self, core: Core) -> None:
+        """Check the records. The report stays in the directory for as long as a leaf is lost."""
+        self._enter(RepairState.VERIFYING, self.report, False)
+        is_intact = check_only_replica(core) and not core.store.has_lost_writes
+        has_lost_leaves = bool(core.records.lost_leaves.numbers)
+        if is_intact and not has_lost_leaves and self.stored_report().is_in_place:
+            self._enter(RepairState.INTACT, DamageReport(refills=self.report.refills))
+        else:
+            self._enter(RepairState.SERVING_DAMAGED, self.report, has_lost_leaves)
+
     def on_damage(self, reason: str, engine: str, topology: Topology, was_misled: bool) -> bool:
         """React to damage in an open store. Return whether the process must restart at once."""
         # A second verification masks the records that have become unreadable since the first.
         is_stuck = self._handover is not None and self._handover.files is not Files.READABLE
+        # The only owner can never give up its files, so it verifies them as often as necessary.
+        must_verify = (
+            was_misled and self._files.has_files(engine) and is_only_owner(topology, self._me)
+        )
         if not self.report.is_in_place:
             report = self.stored_report().found(reason, self._now_seconds(), engine)
+        elif must_verify:
+            report = self.report
         elif was_misled or (is_stuck and not self.report.relapses):
             report = self.report.found_again()
         else:
             return False
-        restarts = self._has_source(engine, topology)
+        restarts = must_verify or self._has_source(engine, topology)
         state = RepairState.VERIFYING if restarts else RepairState.SERVING_DAMAGED
         self._enter(state, report, restarts)
         return restarts

@@ -214,6 +214,8 @@ class StaleCopies(Task):
         if discarded:
             self.count -= discarded
             self._store_count()
+        if request.accepts_loss and not self.count:
+            self._core.records.lost_leaves.clear()
         client.send(encode(AsideDiscarded(request.request, discarded)))
 
 

@@ -10,8 +10,11 @@ records of a Merkle leaf that add up to the leaf's hash are therefore right. In 
   tombstone, the leaf's records are therefore set aside (``protocol/health/stale_copies.py``).
 - The Raft entries that this node may have computed from the leaf's records are discarded, unless
   they were applied.
-- Rows that the engine cannot read are masked, so that the rest of the store can be scanned. In
-  the table layout, only the affected table is masked (``storage/unreadable_rows.py``).
+- Rows that the engine cannot read are masked, so that the rest of the store can be scanned. Only
+  the affected table is masked (``storage/unreadable_rows.py``).
+
+A partition's only owner has no source for what these steps take away. It sets aside the records
+that it cannot verify, and refuses to read the keys of their leaves (``replicas/lost_leaves.py``).
 
 Unreadable hints are masked too, because the others could otherwise be neither found nor delivered.
 
@@ -31,7 +34,6 @@ from kvorum.model.keyspace import SPACE_HINTS, SPACE_RAFT_STATE, SPACE_RECORDS
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start, leaves_between
 from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
-from kvorum.protocol.health.survey import is_only_owner
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.storage.engine import EngineDamaged, Rows
@@ -46,8 +48,6 @@ BLOCK_LEAVES: Final = 16  # The number of leaves whose records are in memory at 
 def check_store(core: Core) -> None:
     """Prepare a node for running on damaged files. Raises ``EngineFailed``."""
     core.catch_up.await_all()
-    if is_only_owner(core.ring.topology, core.me):
-        return  # No other replica could replace what the check would take away.
     _distrust_lost_state(core)
     for feature in core.features:
         feature.on_damaged_start()
@@ -68,6 +68,45 @@ def check_store(core: Core) -> None:
     buffer.notes_reads = notes_reads
     core.scrub.check_quarantine()
     buffer.flush_requested = False  # A commit to damaged files can fail, or spread the damage.
+
+
+def check_only_replica(core: Core) -> bool:
+    """Like ``check_store``, for a partition's only owner. Return whether all leaves were right."""
+    core.catch_up.await_all()
+    store, trees, buffer = core.store, core.records.trees, core.store.buffer
+    notes_reads, buffer.notes_reads = buffer.notes_reads, False
+    buffer.layout.distrust(SPACE_RECORDS, SPACE_HINTS)
+    suspects = [
+        suspect
+        for first in range(0, LEAVES, BLOCK_LEAVES)
+        for suspect in _wrong_leaves(core, first, first + BLOCK_LEAVES)
+    ]
+    # A leaf is right again if it merely has one row too many. The marks are stored first, so that
+    # a crash cannot hide the loss.
+    lost = [leaf for leaf, is_repairable in suspects if not is_repairable]
+    if lost:
+        core.records.lost_leaves.add(lost)
+    for leaf, _ in suspects:
+        rows = _readable_ends(store, leaf_start(leaf), leaf_start(leaf + 1))
+        ordered = sorted(rows.items())
+        surplus = WrongLeaf(leaf, trees.leaves[leaf], ordered).surplus
+        _replace_rows(core, leaf, _without_doubtful(core, surplus, ordered, False))
+    buffer.notes_reads = notes_reads
+    core.scrub.check_quarantine()
+    return not (suspects or buffer.has_unreadable_records)
+
+
+def _wrong_leaves(core: Core, first: int, end: int) -> Iterator[tuple[int, bool]]:
+    """Yield each leaf whose reads could be wrong, and whether its hash shows the right rows.
+
+    Reads of corrupt or unreadable rows fail anyway, and a stale leaf has no hash to compare with.
+    """
+    trees = core.records.trees
+    for leaf, rows in _suspect_leaves(core, first, end):
+        is_corrupt = core.store.buffer.holds_damaged(leaf_start(leaf), leaf_start(leaf + 1))
+        if rows is not None and not (trees.stale[leaf] or is_corrupt):
+            surplus = WrongLeaf(leaf, trees.leaves[leaf], rows).surplus
+            yield leaf, not surplus or any(entry_hash(*row) == surplus for row in rows)
 
 
 def _distrust_lost_state(core: Core) -> None:
@@ -153,8 +192,12 @@ def _salvage(core: Core, leaf: int, rows: Rows | None, is_masked: bool) -> None:
             feature.on_wrong_records(partition.number, wrong)
         if partition.dropped != FIRST_GENERATION:
             rows = _without_doubtful(core, wrong.surplus, rows, is_masked)
-    store.drop_range(low, high)
-    trees.clear(leaf, leaf + 1)
+    _replace_rows(core, leaf, rows)
+
+
+def _replace_rows(core: Core, leaf: int, rows: Rows) -> None:
+    core.store.drop_range(leaf_start(leaf), leaf_start(leaf + 1))
+    core.records.trees.clear(leaf, leaf + 1)
     for key, stored in rows:
         # The cleanup of a dropped table may have finished, and no peer would accept its records.
         table = core.registry.by_id(table_id_of(key))

@@ -152,7 +152,6 @@ class Handoff(Task):
         # The index of the owner whose hints were sent first in the previous step. The index
         # advances in each step, so that the owners take turns.
         self._first_owner_index = 0
-        hints.load()
         self.wake()
 
     # Sending.

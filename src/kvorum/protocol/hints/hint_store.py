@@ -126,7 +126,10 @@ class Hints:
         records: RecordStore,
         version_writer: VersionWriter,
         on_full: Callable[[], None],
+        on_first_hint: Callable[[int], None],
     ) -> None:
+        """``on_first_hint`` is called with an owner whose backlog is no longer empty."""
+        self._on_first_hint = on_first_hint
         self._shared = shared
         self._on_full = on_full
         self._records = records
@@ -408,6 +411,8 @@ class Hints:
                     backlog.remove(key)
             elif owner in owners:
                 backlog.add(key, created)
+                if len(backlog) == 1 and self.loaded:
+                    self._on_first_hint(owner)
             if owner in owners:
                 backlog.bytes += size
 

@@ -20,10 +20,11 @@ CAMPAIGN: Final = 1 << 10
 LEAD: Final = 1 << 11  # An owner that cannot lead passes requests on, instead of holding them.
 APPEND: Final = 1 << 12  # A leader that cannot append steps down at the next write.
 REPORT: Final = 1 << 13  # Count toward the majority of a read of records that has no leader.
+EXACT_READ: Final = 1 << 14  # Count toward a default read while another owner does not respond.
 RAFT: Final = VOTE | FIRST_VOTE | MAJORITY | CAMPAIGN | LEAD | REPORT
 ALL_REQUESTS: Final = READ | READ_QUORUM | WRITE | RAFT
 # A status reports the conditions that forbid any of these actions.
-REPORTED: Final = READ | READ_QUORUM | WRITE | SYNC | VOTE | MAJORITY | LEAD
+REPORTED: Final = READ | READ_QUORUM | EXACT_READ | WRITE | SYNC | VOTE | MAJORITY | LEAD
 # What else a node must not do if an action is forbidden, because it would involve that action. The
 # rows are in such an order that one pass finds all consequences.
 INVOLVED: Final = (

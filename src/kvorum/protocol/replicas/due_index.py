@@ -25,6 +25,9 @@ These are the queues, by number:
 - 5: Compare a DynamoDB index entry with its item, six to seven minutes after the entry was written.
 - 6: Release the index entries of an expired item once it is deleted. The row's data is the item's
   stored value.
+- 7: Remove the undo values of a DynamoDB item. The due time is the cut of the oldest one.
+- 8: Give a commit record its expiry time, when all regions have the writes up to the due time. The
+  row's data is the transaction's id.
 
 The key ``00 "due"`` holds the format (u8) and the nonce of the last start in which the index was
 complete. Unless that is the previous start, the node rebuilds the rows from its records.
@@ -52,7 +55,10 @@ CONFIRM: Final = 5  # The write that has claimed a DynamoDB index entry must hav
 # An expired DynamoDB item must be removed from its secondary indexes. The row stores the item,
 # because its record is deleted.
 RELEASE: Final = 6
-QUEUES: Final = 7
+UNDO: Final = 7  # A DynamoDB item has undo values (``model/dynamodb_cuts.py``).
+CONCLUDE: Final = 8  # The locks of a transaction that this node has run are all removed.
+QUEUES: Final = 9
+END_OF_TIME: Final = (1 << 63) - 1  # All rows are due by then.
 
 FORMAT: Final = b"\1"
 # A longer engine key continues in the row's value, because engines limit the length of keys.
@@ -159,11 +165,13 @@ class DueIndex:
                 self.reap_counts[partition] -= 1
 
     def drop(self, partition: int) -> None:
-        """Remove a partition's rows, except for ``RELEASE``, which no other replica has."""
+        """Remove a partition's rows, except for the queues that no other replica has."""
         self.reap_counts.pop(partition, None)
         removed = [starts.pop(partition, b"") for starts in self._starts[:RELEASE]]
         if any(removed):
             self._store.drop_range(_queue_start(0, partition), _queue_start(RELEASE, partition))
+        if self._starts[UNDO].pop(partition, b""):
+            self._store.drop_range(_queue_start(UNDO, partition), _queue_start(UNDO + 1, partition))
 
     def has(self, queue: int, at: int, key: bytes) -> bool:
         partition = self._ring.partition_of_engine_key(key)

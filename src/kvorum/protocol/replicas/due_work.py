@@ -46,6 +46,8 @@ from kvorum.storage.engine import EngineFailed
 # A handler receives a partition and some of its due rows. At once or later, it calls the third
 # argument with whether the pass should continue.
 DueHandler = Callable[[int, list[DueRow], Callable[[bool], None]], None]
+# Returns up to which time the rows of a partition are due. That is never later than the wall time.
+DueClock = Callable[[int], int]
 
 FIRST_ROWS: Final = 8  # A pass begins with few rows, because its handler may still be blocked.
 EXAMINE_INTERVAL_US: Final = 125_000  # The delay with which ``follow()`` learns of an expiry.
@@ -57,8 +59,9 @@ RECOUNT_INTERVAL_US: Final = 1_800_000_000  # How often the lengths of reap queu
 class _Passes:
     """The passes of one handler."""
 
-    def __init__(self, queue: int, handler: DueHandler) -> None:
+    def __init__(self, queue: int, handler: DueHandler, clock: DueClock) -> None:
         self.queue = queue
+        self.clock = clock
         self.handler = handler
         # The partitions whose pass can continue, each with the position of its last handled row.
         self.ready: dict[int, bytes] = {}
@@ -85,13 +88,17 @@ class DueWork(Task):
         self._index = records.due
         self._clocks = clocks
         self._background = background
-        self._examining = _Passes(EXAMINE, self._examine)
+        self._examining = _Passes(EXAMINE, self._examine, self._wall)
         self._passes = [self._examining]
         self._recount_at = 0
         self._recounting: Iterator[int] = iter(())
 
-    def add_handler(self, queue: int, handler: DueHandler) -> None:
-        self._passes.append(_Passes(queue, handler))
+    def add_handler(self, queue: int, handler: DueHandler, clock: DueClock | None = None) -> None:
+        """Without a ``clock``, the rows are due by the wall time."""
+        self._passes.append(_Passes(queue, handler, clock or self._wall))
+
+    def _wall(self, partition: int) -> int:
+        return self._clocks.wall
 
     def on_probe_interval(self) -> None:
         """Begin or resume all work that is due."""
@@ -115,8 +122,10 @@ class DueWork(Task):
 
     def _begin_passes(self, passes: _Passes) -> None:
         passes.waiting = 0
-        for partition in self._index.due_partitions(passes.queue, self._clocks.wall):
-            if partition not in passes.running:
+        index, queue = self._index, passes.queue
+        for partition in index.due_partitions(queue, self._clocks.wall):
+            is_due = index.may_be_due(queue, partition, passes.clock(partition))
+            if is_due and partition not in passes.running:
                 passes.ready.setdefault(partition, b"")
         if passes.ready or self._index.rebuild_at is not None:
             self._background.wake(self)
@@ -154,8 +163,8 @@ class DueWork(Task):
         if after and not Scanner(store, *bounds).prefetch():
             return most
         wanted = most if after else FIRST_ROWS
-        wall = self._clocks.wall
-        rows, has_more = self._index.read_due(passes.queue, partition, wanted, after, wall)
+        by = passes.clock(partition)
+        rows, has_more = self._index.read_due(passes.queue, partition, wanted, after, by)
         if sum(not store.buffer.prefetch(row.key, None, now) for row in rows):
             passes.waiting += 1
             return len(rows)

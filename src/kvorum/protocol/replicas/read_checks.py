@@ -12,8 +12,10 @@ together have a budget of two percent of a core, and never wait for a disk.
 
 Reads of atomic tables that hashing does not prove are compared with a second replica instead
 (``features/atomic/raft/cross_checks.py``). Other reads that are not checked here are left to the
-read quorum, anti-entropy and the scrub. Engines that have checksums for their own structure need no
-checks.
+read quorum, anti-entropy and the scrub.
+
+An engine that has checksums for its own structure, such as RocksDB, reports damage itself, so its
+reads are not sampled. Hashing then only saves reads of atomic tables the second replica.
 """
 
 from collections.abc import Callable
@@ -93,7 +95,9 @@ class ReadChecks:
         # Marks the leaves that were too large to read again. All marks expire at ``_large_until``.
         self._is_large = bytearray(LEAVES)
         self._large_until = 0
-        buffer.notes_reads = not (engine.trusted or engine.checksummed or engine.remote)
+        # Whether the scans of a Raft leader should be noted for ``proves_scans``.
+        self.hashes_scans = not (engine.trusted or engine.remote)
+        buffer.notes_reads = self.hashes_scans and not engine.checksummed
         buffer.is_key_intact = self._is_key_intact
 
     def _is_key_intact(self, key: bytes, stored: bytes) -> bool:
@@ -126,7 +130,7 @@ class ReadChecks:
             return
         keys, scans = buffer.read_keys, buffer.read_scans
         buffer.read_keys, buffer.read_scans = {}, []
-        if not self._can_afford(SCAN_COST):
+        if not (buffer.notes_reads and self._can_afford(SCAN_COST)):
             return
         # The leaves that must be read again, each with the keys whose gets they must confirm.
         doubtful: dict[int, list[bytes]] = {}
@@ -183,7 +187,7 @@ class ReadChecks:
         buffer = self._buffer
         scans = buffer.read_scans[first:]
         del buffer.read_scans[first:]
-        if not (buffer.notes_reads and CHECKED_ROWS_PER_SECOND.value):
+        if not (self.hashes_scans and CHECKED_ROWS_PER_SECOND.value):
             return self._is_trusted
         for runs, rows in scans:
             # A full chunk is probably a part of a larger leaf.

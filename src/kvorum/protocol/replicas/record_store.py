@@ -44,6 +44,7 @@ from kvorum.model.records.stored_record import (
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.due_index import EXAMINE, EXPIRE, REAP, RETIRE, DueIndex, DueRow
+from kvorum.protocol.replicas.lost_leaves import LostLeaves
 from kvorum.protocol.replicas.record_summary import encode_amendment
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
@@ -74,6 +75,7 @@ class RecordStore:
         "_store",
         "_unamended",
         "due",
+        "lost_leaves",
         "table_stats",
         "trees",
     )
@@ -99,6 +101,7 @@ class RecordStore:
         # This flag mirrors ``_observers``, because compiled code tests a flag faster.
         self._has_observers = False
         self.due = DueIndex(store, ring)
+        self.lost_leaves = LostLeaves(store)
         # The keys that were written since the stored summary was last amended.
         self._unamended: list[bytes] = []
 
@@ -130,7 +133,10 @@ class RecordStore:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the stored record, None if there is none, or ``b""`` if it is damaged."""
-        return self._buffer.get(key)
+        stored = self._buffer.get(key)
+        if stored is None and self.lost_leaves.numbers and self.lost_leaves.may_have_lost(key):
+            return b""
+        return stored
 
     def get_hinted(self, key: bytes) -> bytes | None:
         """Return the record in a key's hint, None if there is no hint, or ``b""``
@@ -204,6 +210,8 @@ class RecordStore:
             self._on_removed(key, held)
 
     def _on_removed(self, key: bytes, held: bytes | None) -> None:
+        if held and self.lost_leaves.numbers:
+            self.lost_leaves.on_removed(key)
         if self._has_observers:
             self.notify(key)
         if held and self._may_need_work(record_head(held), held):
@@ -283,7 +291,7 @@ class RecordStore:
         if head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual:
             self.due.add(RETIRE, 0, key)
         if head >> FLAGS_SHIFT & LWW and (kind := self._shared.kind_of(key)) is not None:
-            kind.schedule_checks(key, stored)
+            kind.schedule_checks(key, held, stored)
         queue, at = self.due_at(key, stored)
         if queue == NOT_DUE:
             return

@@ -10,7 +10,6 @@ from typing import Final
 
 from kvorum.base.overrides import override
 from kvorum.protocol.background.scheduler import BYTES_SHIFT, RECORD_READ
-from kvorum.storage.layout_views import LayoutState
 from kvorum.storage.prefetch import READ_AHEAD, Wait
 from kvorum.storage.scan_window import Scan
 from kvorum.storage.store import Store
@@ -63,9 +62,7 @@ class Scanner:
         if wait is None and (first := self._runs(1)) and prefetcher.awaits_scan_from(first[0][0]):
             return False
         most = max(most, ROWS_MAX)
-        # In the ring layout, the rows of one table's scan can serve scans of other tables too.
-        table = b"" if self._store.buffer.layout.state is LayoutState.RING else self._table_id
-        scan = Scan(self._runs(most), most, self._reverse, READ_BYTES, table)
+        scan = Scan(self._runs(most), most, self._reverse, READ_BYTES, self._table_id)
         return prefetcher.fetch_scan(scan, wait, self._runs(most * READ_AHEAD))
 
     def _runs(self, most: int) -> list[tuple[bytes, bytes]]:

@@ -120,8 +120,8 @@ class TablePositions:
     def encoded(self, sort: bool = True) -> tuple[bytes, bytes]:
         """Return the prefixes (32 bits each) and the bitmap of leaves. One of the two is empty.
 
-        Earlier releases can load only sorted prefixes. Without ``sort``, new prefixes stay at the
-        end, so that successive results have a common beginning.
+        Without ``sort``, new prefixes stay at the end, so that successive results have a common
+        beginning.
         """
         if sort:
             for index in range(len(self._slices)):

@@ -60,6 +60,7 @@ from kvorum.model.records.merge import (
     context_after_put,
     merge,
     replace_equal_values,
+    touch,
     update,
     update_lww,
 )
@@ -123,6 +124,9 @@ CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
 # A completed put is remembered, so that retries are recognized. The record that the put wrote is
 # kept in memory too, but only if the record has at most this many bytes.
 RETAINED_RECORD_BYTES_MAX: Final = 1024
+# In a last-write-wins table, a touch raises the value's timestamp by one. Other writes raise it by
+# more than this, so that they win over concurrent touches even if their node's clock is behind.
+TOUCHES_UNSEEN_MAX: Final = 16
 HASH_COLLISION: Final = "this key cannot be stored, because a different key has the same hash"
 
 
@@ -201,6 +205,12 @@ class CreatedVersion:
         self._created = b""
         self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
+    def remember_touch(self, key: bytes) -> None:
+        """Remember the response to a touch, whose context covers the value that was touched."""
+        record = self.record
+        self._response = context_of_record(key, record, highest_clock(record)), 0
+        self._created = b""
+
     def is_same_write(self, put: PutRequest) -> bool:
         """Return whether ``put`` has the same operation, content type and value as this write."""
         if put.is_record or put.is_touch:
@@ -273,7 +283,12 @@ class VersionWriter:
         if not self.confirmed:
             self._renew_unconfirmed_id()
         held = self._records.get(key)
-        if held and len(context) >= CONTEXT_BYTES_MIN and table.resolution is SIBLINGS_TABLE:
+        if (
+            held
+            and len(context) >= CONTEXT_BYTES_MIN
+            and table.resolution is SIBLINGS_TABLE
+            and not put.is_touch
+        ):
             version = self._create_fast_path(held, key, context, ttl, put)
             if version is not None:
                 return version
@@ -454,6 +469,8 @@ class VersionWriter:
             return self._update_counter(record, own, table, context, put)
         if table.resolution >= Resolution.SET and not put.is_delete:
             return self._update_elements(record, own, table, context, ttl, put)
+        if put.is_touch:
+            return self._touch(record, own, context, ttl, put)
         if context:
             try:
                 check_context(key, context)
@@ -466,7 +483,8 @@ class VersionWriter:
         lww = table.resolution == Resolution.LWW
         if lww:
             seen_clock = context_clock(context) if context else 0
-            self._tick_lww(highest_clock(record) if record else 0, seen_clock)
+            room = 0 if put.after else TOUCHES_UNSEEN_MAX
+            self._tick_lww(highest_clock(record) if record else 0, seen_clock, room)
             # A touch or a possible duplicate gets the lowest timestamp that wins over the writes
             # before it, so that any write that has followed those still wins.
             clock = max(put.after, seen_clock) + 1 if put.after else self.clock.last
@@ -482,6 +500,25 @@ class VersionWriter:
             new_record = self._with_siblings(record, context, encoded)
             if head_of(new_record)[4] > 1:
                 self._check_size(record, new_record, table)
+        return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))
+
+    def _touch(
+        self, record: bytes, own: bytes, read: bytes, ttl: int, put: PutRequest
+    ) -> CreatedVersion:
+        """Return the version that gives a new expiry to the value in a table with siblings."""
+        if read != record:
+            self.check_received(own, read)
+            if not self.confirmed:
+                self._renew_unconfirmed_id()
+        wall = self._env.wall
+        dot = self._next_dot(own, record, b"")
+        clock = self.plain_clock.tick(wall)
+        new_record = touch(
+            merge(record, read) if record else read,
+            pack_value(dot, clock, 0, put.put_id, True, b"", b""),
+            wall + ttl if ttl else 0,
+            self._clocks.wall,
+        )
         return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))
 
     def _update_elements(
@@ -581,8 +618,8 @@ class VersionWriter:
             )
             raise NotWritten(TOO_LARGE, text)
 
-    def _tick_lww(self, floor: int, read: int) -> None:
-        """Advance the clock past the timestamps of the record and the context.
+    def _tick_lww(self, floor: int, read: int, room: int = 0) -> None:
+        """Advance the clock past the timestamps of the record and the context, plus ``room``.
 
         The clock must stay below the upper bound that is stored on disk (the lease). A timestamp
         that is too far in the future is refused with ``NotWritten``. The exception is a timestamp
@@ -608,7 +645,7 @@ class VersionWriter:
         # Timestamps must not exceed the upper bound that is stored on disk (the lease). Check the
         # wall time against that bound before advancing the clock, because a wall time beyond the
         # bound could be wrong by hours.
-        if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
+        if wall > clock.lease or clock.tick_above(wall, floor + room) > clock.lease:
             raise NotWritten(
                 OVERLOADED,
                 "this node cannot timestamp the write until it has saved its clock state "

@@ -1,6 +1,6 @@
 """Finds out whether another node has already written a put that has no deadline.
 
-HTTP clients with a put id and native clients of earlier releases may retry on another node at any
+HTTP clients with a put id and native clients that set no deadline may retry on another node at any
 time, so their attempts cannot expire (``wire/put_deadlines.py``). If such an attempt looks delayed,
 the coordinator first fixes what the put replaces and its timestamp, and then asks the key's other
 nodes for the put id. If one knows it, that node responds to the put. If none does, the put had not
@@ -30,7 +30,7 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import REPEATABLE, PutRequest
 from kvorum.wire.messages.retries import PutIdQuery, PutIdResponse
 
-# Native clients of earlier releases move a put to another node after 120 ms.
+# A client may move a put to another node after about 120 ms, as the Python client does.
 DELAYED_AFTER_US: Final = 100_000
 SEARCH_TIMEOUT_US: Final = 250_000
 # The timeout for a put that such a client has already moved, and will soon move again.

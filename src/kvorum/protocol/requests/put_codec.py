@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 # The attributes of a coordinator that are stored by value.
 FIELDS: Final = (
-    "acked", "answered", "disk_needed", "failed", "generation", "is_admitted", "key", "level",
-    "lost", "on_disk_mask", "partition", "read_flag", "request", "requested_w", "sloppy",
-    "started_at", "w", "wants_disk",
+    "acked", "answered", "disk_needed", "failed", "generation", "is_admitted", "key", "late",
+    "level", "lost", "on_disk_mask", "partition", "read_flag", "request", "requested_w",
+    "sloppy", "started_at", "w", "wants_disk",
 )  # fmt: skip
 _fields_of: Final = attrgetter(*FIELDS)
 

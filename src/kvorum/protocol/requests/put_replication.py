@@ -18,6 +18,9 @@ once per put, so that no node is counted twice. Fallbacks are tried in list orde
 overdue ones come last. A fallback that has no space for one owner's hints is skipped, but may still
 be used for another owner. For a strict quorum, fallbacks are neither used nor counted.
 
+A fallback's ack completes the quorum only once no further owner is expected to respond promptly.
+Reads rely on owners, so with one node down, each write should still be on ``w`` of them.
+
 **Machines.** The acks must come from different machines, and no fallback is used on the machine of
 another owner. A cluster of three machines therefore behaves like one of three nodes if a machine
 fails.
@@ -29,6 +32,7 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.base.overrides import override
+from kvorum.model.binary import count_bits
 from kvorum.model.quorum import ENOUGH, NEVER, moving_verdict, put_verdict
 from kvorum.model.records.merge import has_seen_write
 from kvorum.model.records.stored_record import record_of
@@ -181,6 +185,7 @@ class PutReplication(ReplyHandler):
         "failed",
         "generation",
         "key",
+        "late",
         "lost",
         "on_disk_mask",
         "put_fallbacks",
@@ -212,6 +217,7 @@ class PutReplication(ReplyHandler):
         self.env = requests.env
         self.answered = False
         self.put_fallbacks: PutFallbacks | None = None
+        self.late = 0  # The owners for whose ack the put does not wait if fallback nodes suffice.
 
     @abstractmethod
     def check_quorum(self) -> None:
@@ -224,6 +230,7 @@ class PutReplication(ReplyHandler):
         the hint and the owner has been unresponsive for a long time, because the record would only
         lengthen its queue.
         """
+        self.late |= owner.bit
         has_fallback = self._send_to_fallback(owner.member)
         link = owner.large_link if large else owner.link
         if (has_fallback and owner.link.state < OVERDUE) or not link.send_put_op(entry, self):
@@ -341,6 +348,7 @@ class PutReplication(ReplyHandler):
         self.on_disk_mask = replicas.translate(self.on_disk_mask, before)
         self.failed = replicas.translate(self.failed, before)
         self.lost = replicas.translate(self.lost, before)
+        self.late = replicas.translate(self.late, before)
         if self.put_fallbacks is not None:
             self.put_fallbacks.on_topology(replicas, before)
         if self.answered:
@@ -383,6 +391,18 @@ class PutReplication(ReplyHandler):
             self.acked, self.on_disk_mask, pending, no_disk, self.w, self.disk_needed
         )
         return verdict if by_machine == ENOUGH else by_machine
+
+    @property
+    def awaits_owner(self) -> bool:
+        """Whether fewer than ``w`` owners have the write, and another one is about to respond."""
+        owners = self.replicas.owner_mask
+        expected = owners & ~(self.acked | self.failed | self.lost | self.late)
+        return count_bits(self.acked & owners) < self.w and expected & ~self.replicas.my_bit != 0
+
+    def _stop_awaiting(self, peer: int) -> None:
+        self.late |= self.replicas.bits.get(peer, 0)
+        if not self.answered and self.acked & self.replicas.fallback_mask:
+            self.check_quorum()
 
     def _node_verdict(self, pending: int, no_disk: int) -> int:
         replicas = self.replicas
@@ -462,6 +482,7 @@ class PutReplication(ReplyHandler):
         if owner is not None and not self._send_to(owner):
             self._send_to_fallback(peer)
             self._check_failures()
+        self._stop_awaiting(peer)
 
     @override
     def on_overdue(self, peer: int) -> None:
@@ -469,6 +490,7 @@ class PutReplication(ReplyHandler):
             self._send_to_fallback(peer)
             if self.replicas.sets and not self.answered:
                 self.check_quorum()  # Another node may now count in place of the overdue peer.
+            self._stop_awaiting(peer)
 
     @override
     def on_lost(self, peer: int) -> None:
@@ -479,3 +501,4 @@ class PutReplication(ReplyHandler):
             self.lost |= bit
             if not self.acked & bit or not self.answered:
                 self._send_to_fallback(peer)
+            self._stop_awaiting(peer)

@@ -9,22 +9,33 @@ Not every response counts toward ``r``:
 - A damaged record does not count. Another owner is queried instead.
 - An owner that is catching up may lack writes that it has acknowledged
   (``protocol/replicas/catch_up.py``). Its record is merged, but counts only if ``r`` cannot be
-  reached otherwise (for a sloppy quorum: not in time). The response then tells the client that it
-  may miss acknowledged writes.
+  reached otherwise (for a sloppy quorum: not in time).
 - If too few owners count because they are catching up, an owner in another region is queried as
   well (``cross_region_read.py``).
-- Pending replicas and fallback nodes are queried only for a sloppy quorum, and only if too few
-  owners respond. A fallback node returns its hint for the key, and the response tells the client
-  so. Hints are not repaired, because hinted handoff delivers them.
-- A substitute on the machine of another responding node adds nothing, as for a put
-  (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue. The
-  exception is a region of two machines, because each of them has every write.
+- The hints that reachable nodes hold for the owners are merged, but do not count
+  (``hint_read.py``).
 
-A read that only finds the versions that a write to a sloppy table replaces needs no more nodes than
-that write. If ``w`` is below ``r`` and the read would be refused, it lowers its quorum instead, at
-most down to ``w``. Such a *partial read* may only make the write replace less. It must never supply
-a value to compute from, or decide that something is absent or has expired. A client that can still
-try other nodes gets a refusal that offers the partial read (``client/core/partial_reads.py``).
+By default, a read is **exact**: it fails rather than miss a write that ``w`` owners have synced. It
+needs ``r`` owners that have kept their data, as one that has merely crashed has. An owner with a
+new or damaged disk counts only once all owners have responded. If no owner that responds has data,
+as in a new region, an owner in another region supplies it. In a region of two machines, the owners
+on one of them and a fallback node suffice, because each machine has every write.
+
+The caller or the table can ask for the **sloppy** reads of the Dynamo paper instead, and the read
+before a write to a sloppy table is one too. Its response says if it may miss writes:
+
+- Any owner that responds can count.
+- Pending replicas and fallback nodes are queried if too few owners respond. A fallback node returns
+  its hint for the key. Hints are not repaired, because hinted handoff delivers them.
+- A substitute on the machine of another responding node adds nothing, as for a put
+  (``ReplicaSet.missing_for_read``). It is queried only once that node has failed or is overdue.
+
+A read that only finds the versions that a write replaces needs no more nodes than that write. In a
+strict table, this holds only for a write that removes nothing. If ``w`` is below ``r`` and the read
+would be refused, it lowers its quorum instead, at most down to ``w``. A read with fewer than ``r``
+owners is a *partial read*. It may only make the write replace less, and must never decide that
+something is absent. A client that can still try other nodes gets a refusal that offers the partial
+read (``client/core/partial_reads.py``).
 
 This module does not know what is being read. Subclasses of ``QuorumRead`` send the requests, merge
 the responses and build the result: ``get.py`` for one key, and ``features/ranges/range_read.py``
@@ -37,11 +48,11 @@ from abc import abstractmethod
 from enum import Enum
 from typing import Final
 
-from kvorum.base.durations import PEER_WAIT, UNRESPONSIVE_AFTER
+from kvorum.base.durations import PEER_WAIT
 from kvorum.base.fault_points import NO_FAULTS
 from kvorum.base.overrides import override
 from kvorum.model.binary import count_bits
-from kvorum.model.quorum import Resolution
+from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.request_settings import RequestSettings
 from kvorum.protocol.core import Core
@@ -49,6 +60,7 @@ from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
+from kvorum.protocol.requests.hint_read import HintRead, HintReader
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
     NOT_READY,
@@ -57,11 +69,11 @@ from kvorum.wire.batch_client import (
     RECORD_DAMAGED,
     RESPONSIVE,
     STALE_GENERATION,
+    UNRESPONSIVE,
     USE_LARGE_CONNECTION,
     Link,
-    ReplyHandler,
 )
-from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, RESOLUTION_SHIFT
+from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, RESOLUTION_SHIFT, offer_for
 from kvorum.wire.client_frames import LWW as ANSWER_LWW
 
 SIBLINGS: Final = Resolution.SIBLINGS
@@ -73,6 +85,10 @@ RESPONSE_FLAGS[Resolution.ATOMIC] = Resolution.ATOMIC << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.SET] = Resolution.SET << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.MAP] = Resolution.MAP << RESOLUTION_SHIFT
 TOO_FEW_OWNERS: Final = "too few of the key's owners are available"
+SLOPPY_ADVICE: Final = (
+    "A get or range accepts a result that may be outdated with sloppy=True, or with the table's "
+    "setting sloppy_reads"
+)
 NO_COMPLETE_REPLICA: Final = (
     "this region has no complete replica of the key yet, and no other region could provide one"
 )
@@ -94,6 +110,8 @@ class LocalState(Enum):
     CATCHING_UP = 1
     # The local record is damaged or unreadable, or this node does not store the partition.
     UNUSABLE = 2
+    # The local replica is catching up, and might also lack writes that it had synced.
+    INCOMPLETE = 3
 
 
 class RemoteState(Enum):
@@ -107,9 +125,22 @@ class RemoteState(Enum):
     FETCHING_LARGE = 3
     # No owner had a complete replica. They are asked again, because this region is new.
     PAUSED = 4
+    FAILED = 5
 
 
-class QuorumRead(ReplyHandler):
+def reads_substitutes(table: RequestSettings, sloppy: int, replicas: ReplicaSet) -> bool:
+    """Return whether nodes other than the owners can count for a get or range."""
+    if sloppy != DEFAULT:
+        return sloppy != 0
+    return table.sloppy_reads or (replicas.has_two_machines and table.sloppy)
+
+
+def names_of(core: Core, members: list[int]) -> str:
+    """Return the names of members for an error text."""
+    return ", ".join([one.name for one in core.ring.topology.members if one.id in members])
+
+
+class QuorumRead(HintReader):
     """The quorum logic of one read, until every queried replica has responded or disconnected.
 
     A subclass implements the abstract methods, and the response callbacks of ``ReplyHandler`` that
@@ -125,9 +156,9 @@ class QuorumRead(ReplyHandler):
     """
 
     __slots__ = (
-        "answered", "catching_up", "client", "core", "counted", "env", "failed", "generation",
-        "has_waited", "key", "local_state", "partition_key", "queried", "r", "refused",
-        "remote_state", "replicas", "request", "requested_r", "sloppy", "started_at", "table",
+        "asked_holders", "catching_up", "client", "core", "counted", "failed", "generation",
+        "has_waited", "incomplete", "is_exact", "key", "local_state", "partition_key", "queried",
+        "r", "refused", "remote_state", "request", "requested_r", "sloppy", "started_at", "table",
         "unqueried_owners", "unready", "was_unfilled", "write_quorum",
     )  # fmt: skip
 
@@ -143,25 +174,25 @@ class QuorumRead(ReplyHandler):
     ) -> None:
         env = core.env
         r = table.r
-        self.wants_disk = False
+        HintReader.__init__(self, env, replicas)
         self.core = core
-        self.env = env
         self.client = client
         self.request = request
         self.key = key
         self.partition_key = partition_key
-        self.replicas = replicas
         self.requested_r = r
         self.r = r if r < replicas.n else replicas.n
         # The ``w`` of the write that this read prepares, or 0 for an ordinary read.
         self.write_quorum = 0
-        self.sloppy = table.sloppy
+        # Whether the read must fail rather than miss a write that ``w`` owners have synced.
+        self.is_exact = not table.sloppy_reads
+        self.sloppy = reads_substitutes(table, DEFAULT, replicas)  # Whether substitutes can count.
+        self.asked_holders = 0  # The mask of the nodes that have been asked for hints.
         self.table = table
         # The partition's reap generation, which increases before tombstones are removed. Only
         # records that were read under this generation count toward the quorum.
         self.generation = FIRST_GENERATION
         self.started_at = env.now
-        self.answered = False  # Whether the read has ended.
         self.has_waited = False  # Whether the read has already waited for unreachable members.
         self.local_state = LocalState.UNUSABLE
         # Whether this owner still lacked the records of other regions when the read began. It can
@@ -173,6 +204,7 @@ class QuorumRead(ReplyHandler):
         self.counted = 0
         # Bit mask of the owners that have responded but might lack acknowledged writes.
         self.catching_up = 0
+        self.incomplete = 0  # Those of them that have not kept their data.
         self.failed = 0
         # Bit mask of the replicas that refused the read. It excludes replicas that failed because
         # they were unreachable.
@@ -183,7 +215,7 @@ class QuorumRead(ReplyHandler):
         self.unqueried_owners = NO_OWNERS
 
     def set_quorum(self, r: int, sloppy: int) -> None:
-        """Override the table's ``r`` and ``sloppy`` settings for this read.
+        """Override the table's ``r`` and ``sloppy_reads`` settings for this read.
 
         Pass ``r=0`` or ``sloppy=DEFAULT`` to keep the table's setting.
         """
@@ -192,6 +224,22 @@ class QuorumRead(ReplyHandler):
             self.r = r if r < self.replicas.n else self.replicas.n
         if sloppy != DEFAULT:
             self.sloppy = sloppy != 0
+            self.is_exact = not self.sloppy
+
+    def prepare_write(self, sloppy: int, w: int) -> None:
+        """Let this read use the nodes that a write may use, because it only finds what to replace.
+
+        ``w`` is the number of nodes down to which a sloppy quorum may be lowered, or 0.
+        """
+        self.is_exact = False
+        self.sloppy = self.table.sloppy if sloppy == DEFAULT else sloppy != 0
+        self.write_quorum = w if self.sloppy else 0
+
+    def prepare_rewrite(self, sloppy: int) -> None:
+        """Keep this read exact in any table, because a write is computed from its result."""
+        if sloppy == DEFAULT:
+            self.is_exact = True
+            self.sloppy = self.table.sloppy and self.replicas.has_two_machines
 
     # Methods that subclasses implement.
 
@@ -200,19 +248,8 @@ class QuorumRead(ReplyHandler):
         """Send the read to a peer in this region. Return False if that is not possible now."""
 
     @abstractmethod
-    def send_remote_read(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
-        """Send the read to an owner in another region. ``handler`` receives the response."""
-
-    @abstractmethod
-    def merge_remote(self, generation: int, record: bytes) -> bool:
-        """Merge the response of an owner in another region. Return False if it is unusable."""
-
-    @abstractmethod
-    def on_stale_generation(self, stale: bytes) -> None:
-        """Read again, because a peer reports that tombstones may have been removed.
-
-        ``stale`` is the payload of the peer's refusal, which contains its higher reap generation.
-        """
+    def merge_local(self, hinted: bool) -> None:
+        """Merge what this node's replica has now, or with ``hinted``, what its hints have."""
 
     @abstractmethod
     def deliver(self) -> None:
@@ -227,6 +264,45 @@ class QuorumRead(ReplyHandler):
     def start(self, local_state: LocalState) -> None:
         """Count the local replica if it is usable, and query as many peers as ``r`` requires."""
         self.local_state = local_state
+        self.hint_read, self.asked_holders = None, 0
+        holders = self.core.hint_holders
+        if not (holders.is_active and self._read_hints(holders.holders_of(self._partition))):
+            self._start_quorum()
+
+    def _read_hints(self, holders: list[int]) -> bool:
+        """Read the holders' hints, and then the owners. Return False if that was done before."""
+        mask = sum([self.replicas.bits.get(member, 0) for member in holders])
+        if not mask & ~self.asked_holders:
+            return False
+        self.asked_holders |= mask
+        self.unqueried_owners = NO_OWNERS
+        hint_read = self.hint_read = HintRead(self)
+        hint_read.start(holders)
+        return True
+
+    @override
+    def on_hints_read(self) -> None:
+        """Query the owners, which by now have each write whose hint the holders no longer had."""
+        self.hint_read = None
+        replicas = self.replicas
+        if self.core.partitions.current[self._partition] == self.generation:
+            if self.asked_holders & replicas.bits.get(replicas.me, 0):
+                self.merge_local(True)
+            if self.local_state is not LocalState.UNUSABLE and not replicas.as_fallback:
+                self.merge_local(False)
+        self.discard_responses()
+        self._start_quorum()
+
+    def _awaits_hints(self) -> bool:
+        """Read again if an owner has become reachable during this read, and has hints waiting."""
+        holders = self.core.hint_holders
+        if not holders.is_active:
+            return False
+        owners = self.replicas.members_of((self.counted | self.catching_up) & self._owner_mask)
+        return self._read_hints(holders.holders_for(self._partition, owners))
+
+    def _start_quorum(self) -> None:
+        local_state = self.local_state
         bit = self.replicas.my_bit
         if not bit & self.replicas.owner_mask:
             self._start_as_non_owner()
@@ -237,10 +313,10 @@ class QuorumRead(ReplyHandler):
             self.counted = bit
             missing -= 1
         else:
-            if local_state is LocalState.CATCHING_UP:
-                self.catching_up = bit
-            else:
+            if local_state is LocalState.UNUSABLE:
                 self.failed = bit
+            else:
+                self._count_local_as_catching_up(bit)
             if self.replicas.regions:
                 self.was_unfilled = self.core.partitions.may_need_remote_read(self.key, False)
         if missing:
@@ -265,8 +341,9 @@ class QuorumRead(ReplyHandler):
         self.queried = 0
         if not local_bit:
             self.queried = self.failed = replicas.bits.get(replicas.me, 0)
-        elif self.sloppy and self.local_state is LocalState.CATCHING_UP:
-            self.queried = self.catching_up = local_bit
+        elif self.sloppy and self.local_state in (LocalState.CATCHING_UP, LocalState.INCOMPLETE):
+            self.queried = local_bit
+            self._count_local_as_catching_up(local_bit)
         missing = self.r
         self.unqueried_owners = self.replicas.ranked()
         while (
@@ -278,9 +355,14 @@ class QuorumRead(ReplyHandler):
         if missing > 0:
             self.check_quorum()
 
+    def _count_local_as_catching_up(self, bit: int) -> None:
+        self.catching_up = bit
+        self.incomplete = bit if self.local_state is LocalState.INCOMPLETE else 0
+
     def discard_responses(self) -> None:
         """Forget all responses, so that ``start`` can be called again."""
-        self.counted = self.failed = self.refused = self.unready = self.catching_up = 0
+        self.counted = self.failed = self.refused = self.unready = 0
+        self.catching_up = self.incomplete = 0
         self.remote_state = RemoteState.NOT_STARTED
 
     def _query_next_owner(self) -> bool:
@@ -364,7 +446,7 @@ class QuorumRead(ReplyHandler):
     def count_response(self, bit: int) -> None:
         """Count an up-to-date replica's response, and finish the read if the quorum is reached."""
         self.counted |= bit
-        if self.answered:
+        if self.answered or self.hint_read is not None:
             return
         if self.is_quorum(self.counted):
             self.on_quorum()
@@ -374,7 +456,7 @@ class QuorumRead(ReplyHandler):
     def count_catching_up(self, bit: int) -> None:
         """Record the response of an owner that may be missing writes, and query one more owner."""
         self.catching_up |= bit
-        if self.answered:
+        if self.answered or self.hint_read is not None:
             return
         if not self._query_next_owner() and not self.has_r_responses:
             self._query_substitute()
@@ -426,7 +508,7 @@ class QuorumRead(ReplyHandler):
 
     def _replace_missing_response(self) -> None:
         """Query one more node, or end the read if no further response can help."""
-        if self.answered or self._query_next_owner():
+        if self.answered or self.hint_read is not None or self._query_next_owner():
             return
         counted = self.counted
         if not self._query_substitute():
@@ -468,23 +550,44 @@ class QuorumRead(ReplyHandler):
             complete &= ~self._overdue_mask | self.counted
         if self.is_quorum(complete | unqueried):
             return
-        if self.has_r_responses:
+        if self.has_r_responses and self._is_reliable:
             self._finish_after_remote_read()
+            return
+        if self.has_r_responses:
+            if not (not_failed & ~self.counted & ~self.catching_up | unqueried):
+                self._on_incomplete_quorum()
             return
         if self.sloppy:
             unqueried |= self.replicas.substitute_mask & ~self.queried
-        missing = self.replicas.missing_for_read(not_failed | unqueried, self.r, self._needs_all)
+        missing = self._missing_beside(not_failed | unqueried)
         if missing > 0:
             self._on_shortage(missing)
 
+    def _on_incomplete_quorum(self) -> None:
+        """Continue an exact read whose ``r`` responses include an owner that has lost its data."""
+        kept = (self.counted | self.catching_up) & ~self.incomplete & self._owner_mask
+        if self.replicas.regions and not kept and self.remote_state is not RemoteState.FAILED:
+            self._finish_after_remote_read()
+        else:
+            self._on_shortage(1)
+
     def _on_shortage(self, missing: int) -> None:
         """Wait once for unreachable members, and then lower the quorum or refuse the read."""
-        may_lower = self.sloppy and 0 < self.write_quorum < self.r
-        # During a long outage, waiting would only delay every write.
-        skips_wait = self.has_waited or (may_lower and self._is_long_outage)
-        if not skips_wait and self.wait_for_unreachable(missing):
+        may_lower = 0 < self.write_quorum < self.r
+        if (may_lower or self.is_exact) and self._is_long_outage:
+            # Waiting would only delay every write and every refusal.
+            self.replicas.reconnect(self.failed)
+        elif (
+            not self.has_waited or (not may_lower and self._waits_for_stalled(missing))
+        ) and self.wait_for_unreachable(missing):
             return
-        if not may_lower and count_bits(self.unready) >= missing and self._waits_for_new_region:
+        # An owner that has just started needs a moment to verify its replica.
+        is_early = self.is_exact and self.env.now - self.started_at < PEER_WAIT.us
+        if (
+            not may_lower
+            and count_bits(self.unready) >= missing
+            and (is_early or self._waits_for_new_region)
+        ):
             self._wait_for_unready()
             return
         if not may_lower:
@@ -496,6 +599,24 @@ class QuorumRead(ReplyHandler):
         else:
             self.check_quorum()
 
+    def _waits_for_stalled(self, missing: int) -> bool:
+        """Return whether to keep waiting for peers that fell silent during this read.
+
+        A write that had been sent to them instead would wait for them until its timeout.
+        """
+        stalled = [
+            replica
+            for replica in self.replicas.by_member.values()
+            if self.failed & ~self.refused & replica.bit
+            and replica.link.state == UNRESPONSIVE
+            and replica.link.down_since > self.started_at
+        ]
+        return len(stalled) >= missing and self.waits_like_write()
+
+    def waits_like_write(self) -> bool:
+        """Hook: return whether the read must be as patient as the write that it prepares."""
+        return False
+
     def on_quorum(self) -> None:
         """Hook: enough replicas in this region have responded, so deliver the result.
 
@@ -505,11 +626,11 @@ class QuorumRead(ReplyHandler):
         """
         if (
             self.replicas.regions
-            and self.remote_state is not RemoteState.FINISHED
+            and self.remote_state not in (RemoteState.FINISHED, RemoteState.FAILED)
             and not self._has_complete_owner
         ):
             self._finish_after_remote_read()
-        else:
+        elif self.hint_read is None and not self._awaits_hints():
             self.answered = True
             self.deliver()
 
@@ -518,7 +639,11 @@ class QuorumRead(ReplyHandler):
         if self.remote_state is RemoteState.NOT_STARTED and self.replicas.regions:
             self.remote_state = RemoteState.IN_PROGRESS
             RemoteRegionRead(self, self.core.ring.epoch).try_next_owner()
-        elif self.remote_state in (RemoteState.NOT_STARTED, RemoteState.FINISHED):
+        elif self.remote_state in (
+            RemoteState.NOT_STARTED,
+            RemoteState.FINISHED,
+            RemoteState.FAILED,
+        ):
             self.on_quorum()
 
     def on_remote_record_large(self) -> None:
@@ -529,8 +654,12 @@ class QuorumRead(ReplyHandler):
     def on_remote_read_done(self) -> None:
         """Finish the read, now that an up-to-date owner in another region has responded."""
         self.remote_state = RemoteState.FINISHED
-        if not self.answered:
+        if self.answered or not self.has_r_responses:
+            return
+        if self._is_reliable:
             self.on_quorum()
+        else:
+            self.check_quorum()
 
     def on_remote_read_failed(self) -> None:
         """Finish the read although no other region has responded.
@@ -540,13 +669,14 @@ class QuorumRead(ReplyHandler):
         would be known to be incomplete.
         """
         has_remote_data = self.remote_state is RemoteState.FETCHING_LARGE
-        self.remote_state = RemoteState.FINISHED
-        if self.answered:
-            return
-        are_catching_up = (self.catching_up & self.replicas.owner_mask) != 0
+        self.remote_state = RemoteState.FAILED
+        if self.answered or not self.has_r_responses:
+            return  # The read may have discarded its responses, and started again.
+        catching_up = self.catching_up & self.replicas.owner_mask
+        are_catching_up = catching_up != 0
+        are_incomplete = are_catching_up and not catching_up & ~self.incomplete
         if not self._has_complete_owner and (
-            self.was_unfilled
-            or self.core.partitions.may_need_remote_read(self.key, are_catching_up)
+            self.was_unfilled or self.core.partitions.may_need_remote_read(self.key, are_incomplete)
         ):
             if self._waits_for_new_region:
                 self.remote_state = RemoteState.PAUSED
@@ -555,6 +685,8 @@ class QuorumRead(ReplyHandler):
                 self.refuse(NO_COMPLETE_REPLICA)
         elif has_remote_data and not (self._has_complete_owner or are_catching_up):
             self.refuse(REMOTE_DATA_MISSING)
+        elif not self._is_reliable:
+            self.refuse(TOO_FEW_OWNERS)
         else:
             self.on_quorum()
 
@@ -565,17 +697,47 @@ class QuorumRead(ReplyHandler):
 
     def expire(self) -> None:
         """Hook: end the read because it has timed out."""
-        if self.has_r_responses:
+        if self.has_r_responses and self.hint_read is None:
+            self.asked_holders = -1  # There is no time left to read further hints.
             self.on_remote_read_failed()
         else:
             self.refuse("too few of the key's owners responded in time")
 
     def is_quorum(self, nodes: int) -> bool:
         """Return whether the responses of the nodes in a bit mask would be enough."""
-        replicas = self.replicas
         return count_bits(nodes) >= self.r and (
-            not replicas.machines or replicas.missing_for_read(nodes, self.r, self._needs_all) <= 0
+            not self.replicas.machines or self._missing_beside(nodes) <= 0
         )
+
+    def _missing_beside(self, nodes: int) -> int:
+        """Return how many more nodes the read needs than these, or at most 0 if they suffice."""
+        missing = self.replicas.missing_for_read(nodes, self.r, self._needs_all)
+        is_inexact = self.is_exact and not self.replicas.overlaps_writes(nodes, self.r)
+        return max(missing, 1) if is_inexact else missing
+
+    @property
+    def _is_reliable(self) -> bool:
+        """Whether ``r`` responses, of which some are from owners that are catching up, suffice."""
+        kept = (self.counted | self.catching_up) & ~self.incomplete
+        return (
+            not self.is_exact
+            or self.is_quorum(kept)
+            or self._has_all_owners
+            or (self.remote_state is RemoteState.FINISHED and not kept & self._owner_mask)
+        )
+
+    @property
+    def _has_all_owners(self) -> bool:
+        """Whether every owner has responded, so that catching up could add nothing."""
+        return not self.absent_owners
+
+    @property
+    def _owner_mask(self) -> int:
+        return self.replicas.owner_mask
+
+    @property
+    def _partition(self) -> int:
+        return self.core.ring.partition_of_engine_key(self.key)
 
     @property
     def has_r_responses(self) -> bool:
@@ -609,11 +771,11 @@ class QuorumRead(ReplyHandler):
     @property
     def _is_long_outage(self) -> bool:
         """Whether all failed owners have been down for longer than a reconnection takes."""
-        limit = self.env.now - UNRESPONSIVE_AFTER.us
+        now, started_at = self.env.now, self.core.started_at
         return all(
-            0 < owner.link.down_since < limit
+            owner.link.is_long_down(now, started_at)
             for owner in self.replicas.other_owners
-            if self.failed & owner.bit
+            if self.failed & ~self.refused & owner.bit
         )
 
     @property
@@ -636,22 +798,59 @@ class QuorumRead(ReplyHandler):
         """Whether fewer up-to-date owners have responded than were requested."""
         return self.is_lowered or count_bits(self.counted & self.replicas.owner_mask) < self.r
 
+    @property
+    def has_seen_data(self) -> bool:
+        """Whether the read has reached a node that has the key's earlier writes, if any has."""
+        kept = (self.counted | self.catching_up) & self._owner_mask & ~self.incomplete
+        return kept != 0 or self._has_all_owners or self.remote_state is RemoteState.FINISHED
+
+    @property
+    def absent_owners(self) -> int:
+        """The mask of the owners that have not responded."""
+        return self._owner_mask & ~(self.counted | self.catching_up)
+
+    def has_reached(self, count: int) -> bool:
+        """Return whether this many nodes, or ``r`` if that is less, have responded in any way."""
+        replicas, needed = self.replicas, min(count, self.r)
+        nodes = self.counted | self.catching_up | (self.refused & ~self.unready) | replicas.my_bit
+        return count_bits(nodes) >= needed and (
+            not replicas.machines or replicas.spans_machines(nodes, needed)
+        )
+
+    def offer(self, sloppy: int) -> int:
+        """Return how to offer this partial read, or 0 if no other node could do better.
+
+        A caller that has passed ``sloppy=True`` accepts fallback nodes without a search.
+        """
+        owners = count_bits((self.counted | self.catching_up) & self._owner_mask)
+        lacks_owners = owners < self.r and not self.is_exact and sloppy != 1
+        return offer_for(owners, self.r) if self.is_lowered or lacks_owners else 0
+
+    @property
+    def _may_miss_writes(self) -> bool:
+        """Whether the read relies on owners that may lack writes that they have acknowledged."""
+        if self.is_quorum(self.counted):
+            return False
+        is_synced = self.table.durability >= Durability.QUORUM
+        return not (self.is_exact and (is_synced or self._has_all_owners))
+
     def response_flags(self) -> int:
         """Return the flags for the response.
 
-        They give the table's conflict resolution mode, and say how reliable the quorum is.
+        They give the table's conflict resolution mode, and say how reliable the quorum is. With
+        default settings, an exact read needs no such caveat.
         """
         replicas = self.replicas
         flags = 0 if self.table.resolution is SIBLINGS else RESPONSE_FLAGS[self.table.resolution]
         if (
-            not self.is_quorum(self.counted)
+            self._may_miss_writes
             or self.is_lowered
             or (replicas.passed and self.r >= replicas.n)
             or (replicas.can_be_replaced and self._is_isolated)
         ):
             flags |= MAY_MISS
             self.env.counters.gets_that_may_miss += 1
-        if self.counted & replicas.fallback_mask:
+        if self.counted & replicas.fallback_mask and not self.is_exact:
             flags |= FALLBACK_READ
         return flags
 
@@ -664,15 +863,24 @@ class QuorumRead(ReplyHandler):
 
     def offer_text(self) -> str:
         """Return the error text for a partial read that the client has not accepted yet."""
-        return f"{TOO_FEW_OWNERS} ({self.r} of r={self.requested_r} responded)"
+        owners = count_bits((self.counted | self.catching_up) & self._owner_mask)
+        return f"{TOO_FEW_OWNERS} ({owners} of r={self.requested_r} responded)"
 
     def refusal_text(self, why: str) -> str:
         """Return the error text for a read that has not reached its quorum."""
-        text = f"{why} ({self.counted.bit_count()} of r={self.r} responded)"
+        responded = self.counted | self.catching_up
+        count = count_bits(responded & ~self.incomplete if self.is_exact else self.counted)
+        text = f"{why} ({count} of r={self.r} responded)"
         if self.is_lowered:
-            text = f"{why} ({self.counted.bit_count()} responded, and the write needs w={self.r})"
+            text = f"{why} ({count} responded, and the write needs w={self.r})"
         if count_bits(self.counted) >= self.r and not self.is_quorum(self.counted):
             text += "; nodes on one machine count only once"
+        if self.is_exact:
+            if absent := self.absent_owners & (self.failed | self._overdue_mask):
+                text += f"; unavailable: {names_of(self.core, self.replicas.members_of(absent))}"
+            if self.incomplete:
+                names = names_of(self.core, self.replicas.members_of(self.incomplete))
+                text += f"; still receiving data: {names}"
         return text
 
     # Read repair.

@@ -118,6 +118,7 @@ class ChunkReader:
         "_counted_at",
         "_env",
         "_forward",
+        "_lost_leaves",
         "_served",
         "_store",
         "_table_stats",
@@ -129,6 +130,7 @@ class ChunkReader:
         self._env = env
         self._store = store
         self._table_stats = records.table_stats
+        self._lost_leaves = records.lost_leaves
         self.dead_ranges = DeadRanges(records)
         # The dead ranges that do not rest on this node's disk alone.
         self.confirmed_ranges = DeadRanges(records)
@@ -151,7 +153,7 @@ class ChunkReader:
         walk.begin(start, end)
         rows = walk.read(most)
         low, high = (walk.end, end) if reverse else (start, walk.at)
-        damaged = self._store.buffer.holds_damaged(low, high)
+        damaged = self._store.buffer.holds_damaged(low, high) or self._has_lost_leaf(low, high)
         if hinted:
             rows = [(SPACE_RECORDS + key[1:], stored_record_of_hint(hint)) for key, hint in rows]
             low, high = _to_record_space(low), _to_record_space(high)
@@ -161,11 +163,15 @@ class ChunkReader:
         """Read the next chunk of one table's records. Raises ``EngineFailed``."""
         walk = TableScanner(self._store, self._table_stats, table_id, start, end)
         rows = walk.read(ROWS_MAX)
-        damaged = any(
+        damaged = self._has_lost_leaf(start, walk.at) or any(
             start <= key < walk.at and key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id
             for key in self._store.buffer.quarantined()
         )
         return RangeChunk(start, walk.at, dict(rows), damaged)
+
+    def _has_lost_leaf(self, start: bytes, end: bytes) -> bool:
+        lost = self._lost_leaves
+        return len(lost.numbers) > 0 and len(lost.starts_between(start, end)) > 0
 
     def read_live(
         self, table_id: bytes, start: bytes, end: bytes, reverse: bool, wall: int, most: int
@@ -295,7 +301,7 @@ class ChunkReader:
         """Compare the local chunk with the hashes in a query. Raises ``EngineFailed``."""
         if query.probe_at:
             chunk = self.probe(start, query.end, query.reverse, hinted, query.probe_at)
-            return RangeChunkResponse(chunk.start, chunk.end, behind or chunk.damaged, [], [])
+            return _response(chunk, behind, [], [])
         chunk = self.read(start, query.end, query.reverse, hinted)
         hashes = query.hashes
         unknown = {
@@ -306,8 +312,14 @@ class ChunkReader:
         for key, copy in chunk.stored_records.items():
             if unknown.pop(entry_hash(key, copy), None) is None:
                 rows.append((key[SORT_KEY_OFFSET:], record_of(copy)))
-        lacking = sorted(unknown.values())
-        return RangeChunkResponse(chunk.start, chunk.end, behind or chunk.damaged, lacking, rows)
+        return _response(chunk, behind, sorted(unknown.values()), rows)
+
+
+def _response(
+    chunk: RangeChunk, behind: bool, lacking: list[int], rows: list[tuple[bytes, bytes]]
+) -> RangeChunkResponse:
+    damaged = chunk.damaged
+    return RangeChunkResponse(chunk.start, chunk.end, behind or damaged, lacking, rows, damaged)
 
 
 def is_equal(answer: RangeChunkResponse, start: bytes, end: bytes) -> bool:

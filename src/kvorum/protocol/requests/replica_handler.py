@@ -5,6 +5,7 @@ damaged record is reported as ``RECORD_DAMAGED`` rather than as absent, and the 
 replaces it.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from kvorum.base.overrides import override
@@ -54,6 +55,7 @@ from kvorum.wire.batch_client import (
     RECORD,
     RECORD_CATCHING_UP,
     RECORD_DAMAGED,
+    RECORD_INCOMPLETE,
     STALE_GENERATION,
     UNWRITABLE,
     USE_LARGE_CONNECTION,
@@ -114,6 +116,7 @@ class ReplicaHandler(BatchHandler):
         "_space",
         "_writable",
         "chunks",
+        "has_kept_data",
         "saw_newer_topology",
     )  # fmt: skip
 
@@ -126,8 +129,11 @@ class ReplicaHandler(BatchHandler):
         merger: Merger,
         hints: Hints,
         conditions: Conditions,
+        has_kept_data: Callable[[int], bool],
     ) -> None:
         super().__init__(durable=not shared.store.volatile)
+        # Tells whether a partition that is catching up lacks at most writes that it had not synced.
+        self.has_kept_data = has_kept_data
         self._conditions = conditions
         self._forbidden = conditions.forbidden
         self._shared = shared
@@ -516,7 +522,7 @@ class ReplicaHandler(BatchHandler):
                 return OK
             self.payload = b""
             self.generation = generation
-            return NO_RECORD_CATCHING_UP
+            return NO_RECORD_CATCHING_UP if self.has_kept_data(partition) else RECORD_INCOMPLETE
         if is_damaged(stored):
             self.payload = b"the copy here is damaged"
             self._env.counters.replica_refusals += 1
@@ -527,7 +533,9 @@ class ReplicaHandler(BatchHandler):
             return USE_LARGE_CONNECTION
         self.payload = record
         self.generation = generation
-        return RECORD_CATCHING_UP if behind else RECORD
+        if not behind:
+            return RECORD
+        return RECORD_CATCHING_UP if self.has_kept_data(partition) else RECORD_INCOMPLETE
 
     @override
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
@@ -552,6 +560,7 @@ class ReplicaHandler(BatchHandler):
             query = decode_chunk_query(body)
             is_behind = self._forbidden[partition] & READ_QUORUM != 0
             answer = self.chunks.compare(key, query, is_behind, hinted)
+            answer.is_incomplete |= is_behind and not self.has_kept_data(partition)
         except RangeChunkInvalid as error:
             self.payload = str(error).encode()
             return MALFORMED

@@ -7,12 +7,26 @@ determine the exact reason.
 from typing import Final
 
 from kvorum.base.config import NodeConfig
-from kvorum.errors import BAD_REQUEST, QUORUM_NOT_MET, TOO_LARGE, BadRequest, TooLarge
+from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, QUORUM_NOT_MET, TOO_LARGE, BadRequest, TooLarge
 from kvorum.model.consumers import is_late_receipt
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.causal_context import (
+    ContextInvalid,
+    check_context,
+    context_clock,
+    context_dots,
+)
 from kvorum.model.records.crdt_counter import amount_of
 from kvorum.model.records.crdt_set_map import decode_change
-from kvorum.model.records.record import LWW, RecordInvalid, check_record, head_of
+from kvorum.model.records.record import (
+    LWW,
+    RecordInvalid,
+    Value,
+    check_record,
+    head_of,
+    highest_clock,
+    split_values,
+)
 from kvorum.model.table_options import LONGEST_TTL_SECONDS
 from kvorum.model.tables import TableSettings, is_internal
 from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX, NotWritten
@@ -20,15 +34,22 @@ from kvorum.wire.client_frames import (
     ABSOLUTE_EXPIRY,
     CHANGE,
     DEFAULT,
+    NO_EXPIRY,
     REPEATABLE,
+    TABLE_TTL_FIRST,
     WHOLE_RECORD,
     PutRequest,
+    with_ttl,
 )
 
 DURABILITY_MAX: Final = 3
 TTL_MAX_US: Final = LONGEST_TTL_SECONDS * 1_000_000
 PUT_ID_REUSED: Final = (
     "the put id has already been used for a different key or value; nothing was written"
+)
+OWNERS_MISSING: Final = (
+    "the key has fewer than w owners until its partition has moved to the new nodes; nothing was "
+    "written"
 )
 WAS_FORWARDED: Final = (
     "this node forwarded an earlier attempt of the put and does not know its outcome; read "
@@ -69,6 +90,76 @@ def time_left(ttl: int, wall: int) -> int:
     return ttl if ttl < ABSOLUTE_EXPIRY else ttl - ABSOLUTE_EXPIRY - wall or -1
 
 
+def resolve_ttl(put: PutRequest, table: TableSettings) -> None:
+    """Replace ``TABLE_TTL_FIRST`` in a put with the lifetime that applies, or raise ``NotWritten``.
+
+    The node decides, because a client may not know the table's current settings.
+    """
+    ttl = 0 if table.ttl_seconds else put.ttl & ~TABLE_TTL_FIRST
+    # The touch of a counter is refused later, for a better reason.
+    if not ttl and not table.ttl_seconds and table.resolution is not Resolution.COUNTER:
+        raise NotWritten(
+            BAD_REQUEST,
+            f"a touch needs a time to live, because table {table.name!r} has no default; nothing "
+            "was written. Give a number of seconds. To make the value permanent, give "
+            "kvorum.FOREVER in Python, and 'forever' over HTTP or on the command line",
+        )
+    put.ttl, put.payload = ttl, with_ttl(put.payload, ttl)
+
+
+def check_put_context(put: PutRequest, key: bytes) -> None:
+    """Raise ``NotWritten`` if a put's context is invalid."""
+    try:
+        check_context(key, put.context)
+    except ContextInvalid as error:
+        raise NotWritten(BAD_CONTEXT, str(error)) from error
+
+
+def inherited_ttl(put: PutRequest, record: bytes) -> int:
+    """Return the ``ttl`` for a put with ``KEEPS_EXPIRY`` in a table with siblings.
+
+    A touch keeps a value's dot, so the put's context also covers a value that was touched after the
+    client's read. Such a value has a later timestamp than the context. Without one, the client's
+    expiry stands, because ``record`` may be older than what the client has read.
+    """
+    seen = context_dots(put.context)
+    values = [Value(encoded) for encoded in split_values(record)] if record else []
+    # A tombstone with an expiry is an expired value whose data was dropped.
+    covered = [one for one in values if seen.covers(one.dot) and (one.expiry or not one.tombstone)]
+    if not covered or max([one.clock for one in covered]) <= context_clock(put.context):
+        return put.ttl
+    ends = [one.expiry for one in covered]
+    return NO_EXPIRY if 0 in ends else ABSOLUTE_EXPIRY + max(ends)
+
+
+def is_outdated(put: PutRequest, key: bytes, record: bytes) -> bool:
+    """Return whether a last-write-wins record has a write that is later than a put's context.
+
+    The put's own write, which an earlier attempt may have made, does not count. Raises
+    ``NotWritten`` if the context is invalid.
+    """
+    check_put_context(put, key)
+    if not record or highest_clock(record) <= context_clock(put.context):
+        return False
+    return Value(split_values(record)[0]).put_id != put.put_id
+
+
+def has_later_write(put: PutRequest, record: bytes, sent_at: int) -> bool:
+    """Return whether a record has a value that is later than a put.
+
+    ``sent_at`` is the wall time at which the put was sent. The values of the put's own client are
+    compared by their counters instead.
+    """
+    for encoded in split_values(record) if record else []:
+        value = Value(encoded)
+        if value.put_id.startswith(put.client_id):
+            if int.from_bytes(value.put_id[len(put.client_id) :], "little") > put.counter:
+                return True
+        elif value.clock > sent_at:
+            return True
+    return False
+
+
 def is_late(put: PutRequest) -> bool:
     """Return whether a put is a delayed first attempt, given that it is older than the timeout.
 
@@ -82,8 +173,7 @@ def is_late(put: PutRequest) -> bool:
 def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` unless the put is a valid whole-record write or CRDT change.
 
-    These puts are encoded as a delete that carries a value. Older nodes, which do not support them,
-    refuse that combination.
+    These puts are encoded as a delete that carries a value.
     """
     put.is_record = put.flags & WHOLE_RECORD != 0
     put.is_change = put.flags & CHANGE != 0
@@ -117,6 +207,16 @@ def check_receipt(put: PutRequest, table: TableSettings, wall: int) -> None:
         raise NotWritten(
             QUORUM_NOT_MET, "the consumer's lease may have ended; the receipt was not written"
         )
+
+
+def check_own_quorum(w: int, nodes: int) -> None:
+    """Raise ``NotWritten`` if a put's own ``w`` exceeds the number of nodes in the region.
+
+    Only a table's ``w`` is lowered to that number, so that its default works on a single node.
+    """
+    if w > nodes:
+        text = f"w={w}: must not exceed {nodes}, the number of nodes in this region"
+        raise NotWritten(BAD_REQUEST, f"{text}; omit w to use the table's quorum")
 
 
 def bad_put(config: NodeConfig, n: int, put: PutRequest) -> tuple[int, str]:
@@ -169,9 +269,9 @@ def record_error(record: bytes, table: TableSettings) -> BadRequest | None:
 def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` if a CRDT change is invalid, and decide whether it must read first.
 
-    Three kinds of changes read the key first. A removal does, because it removes only the additions
-    that it has seen. A write to a map does, so that it wins over earlier writes. A change with an
-    expiry does, so that it does not revive expired elements.
+    Every change of a set or map reads the key first. A removal removes only the additions that it
+    has seen, a write to a map must win over earlier writes, and an addition must keep the key's
+    lifetime, which the coordinator's own replica may lack. An addition to a counter reads nothing.
     """
     sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
     is_out_of_range = (
@@ -192,15 +292,10 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
         if table.resolution is Resolution.COUNTER:
             _check_add(put, table)
             return
-        elements = decode_change(put.value, table.resolution)
+        decode_change(put.value, table.resolution)
     except ValueError as error:
         raise NotWritten(BAD_REQUEST, str(error)) from None
-    put.reads_first = (
-        table.resolution is Resolution.MAP
-        or not all(elements.values())
-        or put.ttl > 0
-        or table.ttl_seconds > 0
-    )
+    put.reads_first = True
 
 
 def _check_add(put: PutRequest, table: TableSettings) -> None:

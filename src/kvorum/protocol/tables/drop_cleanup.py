@@ -4,9 +4,9 @@ A dropped table disappears for clients immediately. Its records are then removed
 table. If the store does not know yet where each table's records are, a single scan of all records
 handles all dropped tables.
 
-The records must be read, because their hashes have to leave the Merkle leaves. In the table layout
-(``storage/layout.py``), each chunk is then removed as one range. The ring layout needs a delete for
-each record, because other tables' records lie in between.
+The records must be read, because their hashes have to leave the Merkle leaves. Each chunk is then
+removed as one range (``storage/layout.py``). A volatile store needs a delete for each record,
+because other tables' records lie in between.
 """
 
 from typing import Final
@@ -64,7 +64,7 @@ class DropCleanup(Task):
         if not table_ids:
             self._begin()
         scanner = self._scanners[-1]
-        drops_range = isinstance(scanner, TableScanner) and shared.store.can_drop_table_ranges
+        drops_range = isinstance(scanner, TableScanner) and not shared.store.volatile
         if drops_range and shared.store.buffer.is_flush_overdue:
             return 0  # Ranges are logged faster than they are flushed, and would crowd out writes.
         rows_max = RANGE_ROWS_MAX if drops_range else ROWS_MAX

@@ -5,7 +5,8 @@ this node's disk and every connected member has confirmed it, or after one secon
 lists the members that have not confirmed.
 
 A creation or a drop needs a majority of the voters (``table_voters.py``). So does the response that
-a table does not exist, unless this node knows that it was dropped.
+a table does not exist, unless this node knows that it was dropped. The revocation of a user, key or
+right needs a majority in each region (``region_majorities.py``).
 """
 
 from collections.abc import Callable
@@ -21,6 +22,7 @@ from kvorum.protocol.environment import ClientChannel, begin_request, end_reques
 from kvorum.protocol.internal_errors import contain, failure_frame
 from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.tables.region_majorities import regions_without_majority
 from kvorum.protocol.tables.table_voters import TableVoters
 from kvorum.wire.client_frames import unknown_frame
 from kvorum.wire.codec import encode
@@ -32,6 +34,7 @@ class _Needs(Enum):
 
     REACHABLE = auto()  # All that are reachable, for a limited time.
     REACHABLE_AND_VOTERS = auto()  # The same, but longer if a majority of the voters is missing.
+    REACHABLE_AND_REGIONS = auto()  # The same, but for a majority in each region.
     VOTERS = auto()  # Only a majority of the voters, because nothing is changed.
 
 
@@ -57,7 +60,7 @@ class _Change:
     def lacks_voters(self, voters: TableVoters) -> bool:
         """Return whether the change needs a majority of the voters, and does not have it."""
         has_majority = voters.are_majority(self.confirmed, with_me=self.state is _State.STORED)
-        return self.needs is not _Needs.REACHABLE and not has_majority
+        return self.needs in (_Needs.REACHABLE_AND_VOTERS, _Needs.VOTERS) and not has_majority
 
     def is_ready(self, voters: TableVoters, is_reachable: Callable[[int], bool]) -> bool:
         """Return whether the change is on disk and has all confirmations that it can wait for."""
@@ -106,6 +109,34 @@ class PendingChanges:
 
         needs = _Needs.REACHABLE_AND_VOTERS if needs_majority else _Needs.REACHABLE
         update, waiting = TablesUpdate(0, tables, users), dict.fromkeys(self._shared.peer_ids)
+        change = _Change(update, needs, _State.STORING, waiting, on_confirmed, on_no_majority)
+        self._begin(client, change)
+        self._shared.when_durable.then(partial(self._on_durable, change))
+
+    def replicate_revocation(
+        self,
+        client: ClientChannel,
+        request: int,
+        users: list[AclRegister],
+        respond: Callable[[list[int]], Message],
+    ) -> None:
+        """Like ``replicate``, but the outcome is unknown without a majority in each region."""
+
+        def on_confirmed(unreached: list[int]) -> None:
+            client.answer(encode(respond(unreached)))
+
+        def on_no_majority(late: list[int]) -> None:
+            members = self._shared.ring.topology.members
+            names = ", ".join(member.name for member in members if member.id in late)
+            text = (
+                "the access is revoked on the reachable nodes, but a failover or a lost disk could "
+                f"bring it back, because these nodes did not store the change in time: {names}. "
+                "Repeat the change when they are available, or after a failover"
+            )
+            client.answer(unknown_frame(request, text, QUORUM_NOT_MET))
+
+        needs = _Needs.REACHABLE_AND_REGIONS
+        update, waiting = TablesUpdate(0, [], users), dict.fromkeys(self._shared.peer_ids)
         change = _Change(update, needs, _State.STORING, waiting, on_confirmed, on_no_majority)
         self._begin(client, change)
         self._shared.when_durable.then(partial(self._on_durable, change))
@@ -224,14 +255,26 @@ class PendingChanges:
             self._finish_if_ready(change)
 
     def _on_round_end(self, change: _Change, deadline: int) -> None:
-        """Finish a change, unless it needs voters that are only slow, as after a pause."""
+        """Finish a change, unless it needs members that are only slow, as after a pause."""
         if change.state is _State.FINISHED:
             return
         has_time = self._shared.env.now + QUERY_TIMEOUT.us < deadline
-        if change.lacks_voters(self._voters) and has_time and self._voters.are_reachable:
+        if self._lacks_majority(change) and has_time and self._can_get_majority(change):
             self._send_round(change, deadline)
         else:
             self._finish(change)
+
+    def _lacks_majority(self, change: _Change) -> bool:
+        if change.needs is not _Needs.REACHABLE_AND_REGIONS:
+            return change.lacks_voters(self._voters)
+        own = {self._shared.me} if change.state is _State.STORED else set()
+        return bool(regions_without_majority(self._shared.ring.topology, change.confirmed | own))
+
+    def _can_get_majority(self, change: _Change) -> bool:
+        if change.needs is not _Needs.REACHABLE_AND_REGIONS:
+            return self._voters.are_reachable
+        expected = {self._shared.me, *change.confirmed, *filter(self._is_reachable, change.waiting)}
+        return not regions_without_majority(self._shared.ring.topology, expected)
 
     def _on_durable(self, change: _Change) -> None:
         if change.state is _State.STORING:
@@ -252,10 +295,10 @@ class PendingChanges:
 
     def _finish(self, change: _Change) -> None:
         late = [member for member in change.waiting if self._shared.ring.member(member) is not None]
-        lacks_voters = change.lacks_voters(self._voters)
-        if lacks_voters and change.state is _State.STORING:
+        lacks_majority = self._lacks_majority(change)
+        if lacks_majority and change.state is _State.STORING:
             late.append(self._shared.me)
         change.state = _State.FINISHED
         del self.open[change]
-        on_finished = change.on_no_majority if lacks_voters else change.on_confirmed
+        on_finished = change.on_no_majority if lacks_majority else change.on_confirmed
         on_finished(late)

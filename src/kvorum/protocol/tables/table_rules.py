@@ -18,6 +18,7 @@ from kvorum.model.table_registry import TableRegistry
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
+    UPGRADE_PENDING,
     TableSettings,
     creation_version,
     difference,
@@ -30,6 +31,7 @@ from kvorum.model.tables import (
     own_table_error,
     settings_error,
     table_name_error,
+    with_chosen_durability,
     with_extra_options,
     with_options,
 )
@@ -73,6 +75,8 @@ def requested_table(shared: SharedState, create: TableCreate) -> TableSettings:
         quorum, asked = shared.ring.n // 2 + 1, settings
         settings = replace(asked, r=quorum, w=quorum, durability=Durability.QUORUM, sloppy=False)
         _check_fixed(settings, asked, create.options)
+    elif shared.is_upgraded or "durability" in create.options:
+        settings = with_chosen_durability(settings)
     if is_atomic or create.id_from_name:
         # Applications that create an atomic table on nodes that cannot reach each other must get
         # the same id. With two separate tables, conflicting conditional writes could both succeed.
@@ -108,6 +112,9 @@ def check_equal(
     An operator may have changed the others, and that must not break an application that creates its
     tables at every start.
     """
+    if (held.durability, wanted.durability) == (Durability.QUORUM, Durability.ONE):
+        # An upgrade has raised the durability of such tables, which still gives what was asked for.
+        wanted = replace(wanted, durability=held.durability)
     differences = difference(held, wanted, create.options) or ", ".join(
         f"its limit is {limit_text(kind, current) if current else 'none'}, "
         f"not {limit_text(kind, limit)}"
@@ -203,6 +210,8 @@ def after_set(shared: SharedState, update: TableSet, next_version: NextVersion) 
     check_members_know(shared, settings, update.options)
     if current.resolution == Resolution.ATOMIC:
         _check_fixed(current, settings, update.options)
+    if "durability" in update.options:
+        settings = with_chosen_durability(settings)
     return replace(settings, name=update.new_name or current.name)
 
 
@@ -216,6 +225,7 @@ def after_restore(
             f"table {restore.name!r} belongs to the DynamoDB API, so its settings cannot be changed"
         )
     options = dict.fromkeys(extra_options_of(current)) | restore.options
+    options.pop(UPGRADE_PENDING, None)  # This describes a cluster, and not the table.
     settings = with_extra_options(current, options, next_version(current))
     if len(encode_settings(settings)) > SETTINGS_BYTES_MAX:
         raise BadRequest(

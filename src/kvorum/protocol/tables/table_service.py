@@ -15,8 +15,22 @@ from kvorum.errors import QUORUM_NOT_MET, UNKNOWN_TABLE, Overloaded, QuorumNotMe
 from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
 from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import limit_error, subject_of
-from kvorum.model.tables import NO_TABLE, TableSettings, encode_settings, settings_error
-from kvorum.model.users import AclRegister, UserRegistry, register_error
+from kvorum.model.tables import (
+    DEFAULT_TABLE_ID,
+    NO_TABLE,
+    TableSettings,
+    encode_settings,
+    settings_error,
+    without_upgrade_state,
+)
+from kvorum.model.users import (
+    NO_SALT,
+    SALT_BYTES,
+    AclRegister,
+    UserRegistry,
+    register_error,
+    salt_from,
+)
 from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import ClockLease
 from kvorum.protocol.environment import ClientChannel
@@ -30,6 +44,7 @@ from kvorum.protocol.tables.long_names import LongNames
 from kvorum.protocol.tables.pending_changes import PendingChanges
 from kvorum.protocol.tables.record_counts import RecordCounter
 from kvorum.protocol.tables.table_voters import TableVoters
+from kvorum.protocol.tables.upgrade import Upgrade
 from kvorum.storage.store import Store
 from kvorum.wire.messages import TableAnswer, TablesUpdate, TablesUpdated
 
@@ -66,11 +81,13 @@ class Tables:
         self.long_names = LongNames(shared)
         self.voters = TableVoters(shared)
         self.changes = PendingChanges(shared, self.voters, self.learn)
+        self.upgrade = Upgrade(shared, self.adopt)
         for _, encoded in _read_space(store, SPACE_TABLES):
             self._merge(_decode(encoded))
         for key, _ in _read_space(store, SPACE_SWEPT):
             self.dropped.ids.pop(key[len(SPACE_SWEPT) :], None)
         self.dropped.wake()
+        self.upgrade.start()
 
     # The local registries.
 
@@ -127,6 +144,8 @@ class Tables:
         assert merged is not None
         if is_new:
             self.voters.on_new_table(merged.id)
+        if merged.id == DEFAULT_TABLE_ID:
+            self.upgrade.on_default_changed()
         self._shared.store.put(SPACE_TABLES + merged.id, encode_settings(merged))
         self._shared.broadcasts.enqueue(merged.id, merged)
         self._lease.renew()
@@ -207,8 +226,8 @@ class Tables:
     ) -> TableAnswer:
         """Return the response that describes some tables to a client.
 
-        If an older client does not support a table's conflict resolution mode, the table is
-        described as one that keeps siblings.
+        If the client has not declared a table's conflict resolution mode in ``Hello.resolutions``,
+        the table is described as one that keeps siblings.
         """
         conflicts = dict.fromkeys(
             [settings.name for settings in tables if self._registry.conflicts(settings.name)]
@@ -217,7 +236,7 @@ class Tables:
             table
             if client.resolutions >> table.resolution & 1
             else replace(table, resolution=Resolution.SIBLINGS)
-            for table in tables
+            for table in map(without_upgrade_state, tables)
         ]
         return TableAnswer(
             request,
@@ -249,6 +268,15 @@ class Tables:
             version = self.next_version(self.users.right(subject, kind))
             limits.append(AclRegister(subject, kind, last=limit, version=version))
         return limits
+
+    @property
+    def supports_salts(self) -> bool:
+        # Compatibility with 0.8.0: its nodes would refuse an access key that has a salt.
+        return self._shared.is_upgraded
+
+    def new_salt(self) -> int:
+        """Return the salt for a new access key."""
+        return salt_from(self._shared.env.entropy(SALT_BYTES)) if self.supports_salts else NO_SALT
 
     def check_writable(self) -> None:
         """Raise ``Overloaded`` if the store currently refuses writes."""

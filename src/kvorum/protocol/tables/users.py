@@ -5,17 +5,19 @@ from functools import partial
 import msgspec
 
 from kvorum.errors import BadRequest
-from kvorum.model.rate_limits import LIMITS, WORK, WORK_REGISTER
+from kvorum.model.rate_limits import LIMITS, USER_LIMITS, WORK, WORK_REGISTER
 from kvorum.model.users import (
     KEYS_MAX,
     USERS_MAX,
     AccessLevel,
     AclRegister,
     key_of,
+    merge_registers,
     register_error,
     removal_of,
     rights_text,
     secret_id_of,
+    with_new_key,
 )
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.peers.confirmation import Confirmation
@@ -44,6 +46,7 @@ def handle_backup_request(
     request = message.request
     if isinstance(message, UserList):
         response = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
+        response.supports_salts = tables.supports_salts
         client.send(encode(response))
         return
     tables.check_writable()
@@ -85,10 +88,27 @@ class Accounts:
         changed = self._changed(message)
         key, ca = "", b""
         if issues_key(message):
-            key, ca = key_of(self.secret, message.name, changed[0].last), self.ca
+            serial = changed[0].last
+            [salt] = changed[0].salts_of(serial)
+            key, ca = key_of(self.secret, message.name, serial, salt), self.ca
+        is_revocation = self._is_revocation(message)
         tables.learn([], changed)
         respond = partial(self._response, request, changed[0], key, ca)
-        tables.changes.replicate(client, request, [], changed, respond)
+        if is_revocation:
+            tables.changes.replicate_revocation(client, request, changed, respond)
+        else:
+            tables.changes.replicate(client, request, [], changed, respond)
+
+    def _is_revocation(self, change: UserChange) -> bool:
+        """Return whether a change takes access away, or may repeat an unconfirmed one that did."""
+        if change.what != "set":
+            return change.what in ("end", "remove")
+        current = {right.tables: right.level for right in self._tables.users.rights(change.name)}
+        return any(
+            level < AccessLevel.ADMIN and level <= current.get(tables, AccessLevel.NONE)
+            for tables, level in change.rights
+            if tables not in USER_LIMITS
+        )
 
     def _response(
         self, request: int, changed: AclRegister, key: str, ca: bytes, unreached: list[int]
@@ -101,7 +121,7 @@ class Accounts:
             if records[0].first > changed.last:
                 key = ""  # Return no access key, because the new key has already been revoked.
             else:
-                records[0] = msgspec.structs.replace(records[0], last=changed.last)
+                records[0] = msgspec.structs.replace(records[0], last=changed.last, salts=())
         return UserAnswer(request, records, unreached, key, ca)
 
     def _described(self, names: list[str]) -> list[AclRegister]:
@@ -132,8 +152,11 @@ class Accounts:
             if registry.user_count >= USERS_MAX:
                 raise BadRequest(f"the cluster has reached its limit of {USERS_MAX} users")
             serial = 1 if known is None else known.base
-            user = AclRegister(change.name, "", serial, serial, serial)
+            keyless = AclRegister(change.name, "", serial, serial, serial - 1)
+            user = with_new_key(keyless, self._tables.new_salt())
             return self._checked([user, *self._rights(user, change)])
+        if change.what == "remove" and user is None and known is not None:
+            return [known]  # Repeating a removal tells the client whether it is now confirmed.
         if user is None:
             outcome = f"this node cannot tell whether the user {change.name} exists"
             raise self._tables.voters.doubt(outcome) or BadRequest(
@@ -148,15 +171,15 @@ class Accounts:
                     "oldest first: "
                 )
                 raise BadRequest(f"{text}kvorum user key {change.name} --end {user.first}")
-            return [msgspec.structs.replace(user, last=user.last + 1)]
+            return [with_new_key(user, self._tables.new_salt())]
         if change.what == "end":
-            if not user.first <= change.serial < user.last:
+            if not user.base <= change.serial < user.last:
                 raise BadRequest(
                     f"only an older key of user {change.name} can be revoked, and its newest "
                     f"key is {user.last}. To replace the newest key, first run kvorum user "
                     f"key {change.name} --new"
                 )
-            return [msgspec.structs.replace(user, first=change.serial + 1)]
+            return [merge_registers(user, msgspec.structs.replace(user, first=change.serial + 1))]
         if change.what == "remove":
             return [removal_of(user)]
         raise BadRequest(

@@ -28,7 +28,7 @@ from kvorum.model.cluster.topology import (
     topology_hash,
 )
 from kvorum.model.cluster.topology_history import NOTES_MAX
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.wire.messages.gossip import AssignmentDelta, PromotionDelta, TopologyDelta
 
 # Cache of the latest results of ``apply_change``. The cache helps when several nodes run in one

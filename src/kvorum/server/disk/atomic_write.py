@@ -5,7 +5,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from kvorum.base.operating_system import change_owner, sync_directory, sync_file
+from kvorum.base.operating_system import change_owner, create_private, sync_directory, sync_file
 from kvorum.server.disk.filesystem import make_folder
 
 
@@ -18,7 +18,7 @@ def write_atomically(file: Path, data: bytes) -> None:
     make_folder(str(file.parent))
     draft = file.with_name(f"{file.name}.new")
     draft.unlink(missing_ok=True)
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+    with open(create_private(draft, os.O_WRONLY), "wb") as stream:
         # The file may be new, and only root can give a file to another user.
         with suppress(FileNotFoundError, PermissionError):
             old = file.stat()

@@ -9,13 +9,14 @@ from typing import Final
 from kvorum.base.operating_system import free_disk_bytes, sync_directory
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
 from kvorum.server.disk.ballast import BALLAST_FILE
-from kvorum.server.disk.datadir import STORE_FOLDER, engine_folder
+from kvorum.server.disk.engine_choice import CHOICE_FILE
 from kvorum.server.disk.engine_registry import find_engine
 from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder, make_folder
+from kvorum.server.disk.folders import STORE_FOLDER, engine_folder
 
 # The newest topology, which tells a node whose engine is unreadable whom to ask for a refill.
 MEMBERS_FILE: Final = "members.json"
-_STAYING: Final = (LOCK_FILE, BALLAST_FILE, MEMBERS_FILE)
+_STAYING: Final = (LOCK_FILE, BALLAST_FILE, MEMBERS_FILE, CHOICE_FILE)
 # A refill needs up to this many times the size of the old files, because it also fills the
 # write-ahead log and must leave room for compaction and for the reserve (``storage/space.py``).
 ROOM_FACTOR: Final = 3

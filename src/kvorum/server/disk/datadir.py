@@ -25,21 +25,30 @@ from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.crash_marker import CrashMarker
 from kvorum.server.disk.ballast import release_for_start
+from kvorum.server.disk.engine_choice import record_choice
 from kvorum.server.disk.engine_registry import (
     BUILT_IN,
+    DEFAULT,
     VOLATILE,
     default_engine,
     find_engine,
     open_engine,
 )
 from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder, make_folder
+from kvorum.server.disk.folders import STORE_FOLDER, engine_folder
+from kvorum.server.disk.start_conversion import (
+    Outcome,
+    StartConversion,
+    WatchConversion,
+    remove_converted_files,
+    unwatched,
+)
 from kvorum.storage.damage_report import DAMAGE_FILE, is_damage, read_damage_report
 from kvorum.storage.engine import RECOVERY_ADVICE, Engine, EngineFailed, StorageError
 from kvorum.storage.engines.error_classification import is_transient_at_start
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.flush import flushed_up_to
 from kvorum.storage.identity import (
-    DEFAULT_ENGINE,
     IDENTITY_ADVICE,
     IDENTITY_FILE,
     DirectoryDamaged,
@@ -47,12 +56,10 @@ from kvorum.storage.identity import (
     check_owner,
     read_identity,
 )
+from kvorum.storage.start_files import with_later_starts
 from kvorum.storage.store import Store, first_position, open_store
-from kvorum.storage.stored_keys import Layout
 from kvorum.storage.synced_position import SYNCED_FILE, read_synced_position
 
-STORE_FOLDER: Final = "store"
-ENGINE_FOLDER: Final = "engine"
 TOPOLOGY_FILE: Final = "topology.json"
 NETWORK_FILE_SYSTEMS: Final = frozenset(("nfs", "nfs4", "cifs", "smb3"))
 
@@ -76,9 +83,11 @@ class OpenedData:
         engine: Engine,
         folder: DiskFolder | None = None,
         crash_marker: CrashMarker | None = None,
+        corrupt_keys: tuple[bytes, ...] = (),
     ) -> None:
         self.store = store
         self.engine = engine
+        self._corrupt_keys = corrupt_keys
         self._folder = folder
         self._crash_marker = crash_marker
         self._flushed = (0, 0)  # The engine's flush marker at the last check.
@@ -87,6 +96,13 @@ class OpenedData:
     def path(self) -> str:
         """The path of the data directory, or an empty string if the node runs in memory."""
         return self._folder.path if self._folder is not None else ""
+
+    def quarantine_corrupt_rows(self) -> None:
+        """Have the node repair the corrupt records that a conversion has met."""
+        for key in self._corrupt_keys:
+            # Unlike a get, a scan also finds out whether the key is corrupt. It reports its errors.
+            with contextlib.suppress(EngineFailed):
+                self.store.scan(key, key + b"\0", 1)
 
     def detect_loss(self) -> bool:
         """Stop the store from accepting writes if its directory was moved, removed or replaced.
@@ -178,7 +194,7 @@ def check_engine_options(data: Path | None, engine: str) -> None:
         return
     if data is None:
         raise SettingsInvalid(
-            f"the {engine or default_engine()} engine needs a data directory: give --data DIR"
+            f"the {engine or DEFAULT} engine needs a data directory: give --data DIR"
         )
     if engine:
         find_engine(engine)
@@ -194,6 +210,7 @@ def check_data_options(data: Path | None, engine: str) -> None:
         return
     try:
         if not has_data(data):
+            find_engine(engine or default_engine())
             return
         if engine == VOLATILE:
             raise _ignored_data_error(data)
@@ -221,12 +238,12 @@ def open_data(
     engine_name: str,
     config: NodeConfig,
     tolerates_damage: bool = True,
-    new_layout: Layout = Layout.UNDECIDED,
+    watch: WatchConversion = unwatched,
 ) -> OpenedData:
     """Open a node's store. Raises ``SettingsInvalid``, ``DataDamaged``, ``InUse`` or ``NotNow``.
 
     If neither ``engine_name`` nor the settings name an engine, the directory's existing engine is
-    used. ``new_layout`` applies only if the directory is new.
+    used. A store of an earlier release may be converted first (``start_conversion.py``).
     """
     name = engine_name or config.engine
     if name == VOLATILE:
@@ -236,12 +253,7 @@ def open_data(
         return OpenedData(_open(topology, member, None, memory, config), memory)
     check_engine_options(data, name)  # Validate the choice of engine before any files are created.
     assert data is not None
-    try:
-        release_for_start(data / STORE_FOLDER)
-        folder = DiskFolder(str(data / STORE_FOLDER))
-        folder.lock()
-    except OSError as error:
-        raise cannot_use(data, error) from error
+    folder = _locked_folder(data)
     engine: Engine | None = None
     crash_marker = CrashMarker(folder.path)
     try:
@@ -251,29 +263,62 @@ def open_data(
         if report.is_in_place and not tolerates_damage:
             raise DirectoryDamaged(report.reason)
         name = _choose_engine(data, folder, name, report.engine)
-        # With copy-on-write, every overwrite needs free space, so deletes would fill the disk.
-        # Folders that are created later inherit the attribute.
-        for path in (data, data / STORE_FOLDER, engine_folder(data, name)):
-            disable_copy_on_write(path)
-        crash_marker.check_after_crash(find_engine(name), str(engine_folder(data, name)))
-        if report.is_in_place and engine_folder(data, name).is_dir():
-            find_engine(name).check_files(str(engine_folder(data, name)))
-        crash_marker.begin()
+        # Check the owner first, because opening an engine can write to its files.
+        if identity := read_identity(folder):
+            check_owner(identity, topology.cluster_id, member.id, member.name)
+        _prepare_files(data, name, crash_marker, report.is_in_place)
         engine = _open_engine(data, name, folder, config.engine_url)
         engine.check_record(config.frame_bytes_max)
-        store = _open(topology, member, folder, engine, config, tolerates_damage, new_layout)
+        outcome, is_chosen = Outcome(name), bool(engine_name or config.engine)
+        if identity is not None:
+            identity = with_later_starts(folder, identity)
+            conversion = StartConversion(data, folder, identity, engine, topology, member, config)
+            outcome = conversion.run(watch, is_chosen, tolerates_damage)
+        if outcome.engine != name:
+            engine.close()
+            engine, name = None, outcome.engine  # The old engine must not be closed twice.
+            engine = _open_engine(data, name, folder, config.engine_url)
+        if is_chosen:
+            record_choice(folder, name)
+        store = _open(topology, member, folder, engine, config, tolerates_damage)
+        store.conversion_obstacle = outcome.obstacle
+        if outcome.damage:
+            store.buffer.report_damage(outcome.damage)
+        remove_converted_files(data, name, engine)
         _save_topology(data, topology)
-        return OpenedData(store, engine, folder, crash_marker)
-    except (KvorumError, StorageError, OSError) as error:
+        return OpenedData(store, engine, folder, crash_marker, outcome.corrupt_keys)
+    except BaseException as error:  # For example, a signal can end a long conversion.
         if engine is not None:
             engine.close()
         crash_marker.end()
         with contextlib.closing(folder):
-            if is_damage(error):
+            if isinstance(error, StorageError) and is_damage(error):
                 raise _damage_error(data, folder, topology, member, error) from error
-        if isinstance(error, KvorumError):
+        if isinstance(error, KvorumError) or not isinstance(error, StorageError | OSError):
             raise
         raise cannot_use(data, error) from error
+
+
+def _locked_folder(data: Path) -> DiskFolder:
+    try:
+        release_for_start(data / STORE_FOLDER)
+        folder = DiskFolder(str(data / STORE_FOLDER))
+        folder.lock()
+    except OSError as error:
+        raise cannot_use(data, error) from error
+    return folder
+
+
+def _prepare_files(data: Path, name: str, crash_marker: CrashMarker, is_damaged: bool) -> None:
+    """Prepare the folders of an engine, and check its files if they could crash the process."""
+    # With copy-on-write, every overwrite needs free space, so deletes would fill the disk.
+    # Folders that are created later inherit the attribute.
+    for path in (data, data / STORE_FOLDER, engine_folder(data, name)):
+        disable_copy_on_write(path)
+    crash_marker.check_after_crash(find_engine(name), str(engine_folder(data, name)))
+    if is_damaged and engine_folder(data, name).is_dir():
+        find_engine(name).check_files(str(engine_folder(data, name)))
+    crash_marker.begin()
 
 
 def _damage_error(
@@ -308,11 +353,6 @@ def _save_topology(data: Path, topology: Topology) -> None:
         # topology file again.
         if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
             raise
-
-
-def engine_folder(data: Path, name: str) -> Path:
-    """Return the folder of an engine. Each engine has its own, so that data can be migrated."""
-    return data / (ENGINE_FOLDER if name == DEFAULT_ENGINE else f"{ENGINE_FOLDER}-{name}")
 
 
 def used_folder(data: Path, name: str) -> Path:
@@ -357,7 +397,12 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str, replaced: str) -
     """
     identity = read_identity(folder)
     if identity is None:
-        return wanted or replaced or default_engine()
+        # If an engine's files exist, the store's folder may only be unmounted. Opening that engine
+        # detects this, whereas another engine would start empty beside the data.
+        present = [
+            name for name in BUILT_IN if any(map(Path.is_file, engine_folder(data, name).glob("*")))
+        ]
+        return wanted or replaced or (present[0] if present else default_engine())
     if wanted and wanted != identity.engine:
         raise SettingsInvalid(
             f"{data} has its data in the engine {identity.engine}, not {wanted}. To keep using "
@@ -401,7 +446,6 @@ def _open(
     engine: Engine,
     config: NodeConfig,
     tolerates_damage: bool = True,
-    new_layout: Layout = Layout.RING,
 ) -> Store:
     return open_store(
         folder,
@@ -414,7 +458,6 @@ def _open(
         limit_bytes=config.overlay_bytes_max,
         update_summary=update_summary,
         tolerates_damage=tolerates_damage,
-        new_layout=new_layout,
     )
 
 

@@ -23,12 +23,15 @@ from typing import Final
 from kvorum.base.build_info import started_by
 from kvorum.base.config import NodeConfig
 from kvorum.base.operating_system import drop_cached_pages, sync_data
+from kvorum.model.key_hashing import TABLE_ID_BYTES
+from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_RECORDS
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.disk.flush_threads import FlushThreads, Job
 from kvorum.storage.engine import Engine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import Store, open_store
+from kvorum.storage.stored_keys import table_key
 
 IN_FLIGHT: Final = (1, 64, 1024)
 GETS: Final = 5_000
@@ -57,7 +60,7 @@ def measure(
     ``StorageError`` or ``OSError``.
     """
     results: EngineResults = {}
-    keys = [b"\x01" + Random(number).randbytes(16) for number in range(records)]
+    keys = [_record_key(number) for number in range(records)]
     engine_path = folder / "engine"
     reopen = partial(open_engine, name, str(engine_path), url)
     with opened_store(folder, reopen) as store:
@@ -66,11 +69,12 @@ def measure(
             results |= _measure_puts(store, folder, keys, value_bytes, in_flight, seconds)
         on_progress(f"{name}: load")
         results["load"] = _measure_load(store, keys, value_bytes)
-        results["space"] = store.buffer.engine.stats().used_bytes / (records * (17 + value_bytes))
+        record_bytes = len(keys[0]) + value_bytes
+        results["space"] = store.buffer.engine.stats().used_bytes / (records * record_bytes)
     on_progress(f"{name}: gets")
     evict_page_cache(engine_path)
     with closing(reopen()) as engine:
-        chosen = Random(1).sample(keys, min(GETS, len(keys)))
+        chosen = [table_key(key) for key in Random(1).sample(keys, min(GETS, len(keys)))]
         results["get_cold"] = time_gets(engine, chosen)
         hot = Random(2).choices(chosen[:HOT_KEYS], k=GETS)
         results["get_hot"] = time_gets(engine, hot)
@@ -86,7 +90,7 @@ def measure(
         )
     start = perf_counter()
     with closing(reopen()) as engine:
-        engine.get(keys[0])
+        engine.get(chosen[0])
         results["open"] = (perf_counter() - start) * 1e3
     with opened_store(folder, reopen) as store:
         start = perf_counter()
@@ -94,6 +98,12 @@ def measure(
         assert drain(store.buffer)
         results["drop"] = (perf_counter() - start) * 1e3
     return results
+
+
+def _record_key(number: int) -> bytes:
+    """Return the engine key of a record at a random position. All records are in one table."""
+    random = Random(number)
+    return SPACE_RECORDS + random.randbytes(16) + bytes(TABLE_ID_BYTES) + random.randbytes(8)
 
 
 @contextmanager
@@ -220,7 +230,7 @@ def time_gets(engine: Engine, keys: list[bytes]) -> float:
 
 def _measure_scan(engine: Engine, reverse: bool) -> float:
     """Return the rate of a full scan, in rows per second."""
-    lo, hi = b"\x01", b"\x02"
+    lo, hi = SPACE_BY_TABLE, SPACE_BY_TABLE + b"\xff"
     times: list[float] = []
     while True:
         start = perf_counter()
@@ -238,7 +248,8 @@ def crash(name: str, engine_path: str, url: str, value_bytes: int) -> None:
     """Commit records and kill this process, so that the caller can time the engine's recovery."""
     engine = open_engine(name, engine_path, url)
     for first in range(0, LAST_WRITES, PAGE_ROWS):
-        rows = [(b"\x01late%06d" % n, bytes(value_bytes)) for n in range(first, first + PAGE_ROWS)]
+        numbers = range(first, first + PAGE_ROWS)
+        rows = [(SPACE_BY_TABLE + b"late%028d" % n, bytes(value_bytes)) for n in numbers]
         engine.commit([], [], rows)
     os.kill(os.getpid(), signal.SIGKILL)
 

@@ -1,49 +1,32 @@
-"""Migrates the data of a stopped node to another storage engine.
+"""``kvorum migrate-engine``: moves the data of a stopped node to the engine that a user names.
 
-The engine's rows are copied unchanged in key order. A corrupt record stays corrupt, and is later
-repaired from the other replicas. The write-ahead log is independent of the engine and is left
-alone. The identity file determines which engine holds the data. It is replaced last, so a migration
-can be interrupted at any time.
-
-The engine's first row identifies the node start that last opened it. If that row is the same in
-both engines, an interrupted migration resumes after the last key in the new engine. Otherwise the
-node has run in the meantime, and the migration starts over.
+This is the conversion that a start performs by itself for LMDB (``storage/migrations/``), but for
+any two engines, and without the conditions of ``start_conversion.py``.
 """
 
 import os
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from kvorum.base.config import NodeConfig
-from kvorum.base.operating_system import sync_directory
 from kvorum.errors import SettingsInvalid
-from kvorum.model.keyspace import KEY_ENGINE, KEY_FLUSHED
-from kvorum.server.disk.datadir import (
-    STORE_FOLDER,
-    cannot_use,
-    engine_folder,
-    has_data,
-    used_folder,
-)
-from kvorum.server.disk.engine_registry import BUILT_IN, VOLATILE, find_engine, open_engine
-from kvorum.server.disk.filesystem import DiskFolder, make_folder
-from kvorum.storage.engine import Engine, StorageError
+from kvorum.server.disk.datadir import cannot_use, has_data, used_folder
+from kvorum.server.disk.engine_choice import record_choice
+from kvorum.server.disk.engine_files import remove_other_engines
+from kvorum.server.disk.engine_registry import VOLATILE, find_engine, open_engine
+from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.disk.folders import STORE_FOLDER, engine_folder
+from kvorum.server.disk.store_conversion import CopyFailed, StoreConversion
+from kvorum.storage.damage_report import is_damage
+from kvorum.storage.engine import RECOVERY_ADVICE, StorageError
 from kvorum.storage.filesystem import FileSystem
-from kvorum.storage.identity import (
-    Identity,
-    read_clean_stop,
-    read_identity,
-    with_engine,
-    write_clean_stop,
-    write_identity,
-)
-
-ROWS_MAX: Final = 1000  # Maximum number of rows per commit.
-BYTES_MAX: Final = 1 << 20
-END: Final = b"\xff" * 8  # A key that sorts after all stored keys.
+from kvorum.storage.identity import Identity, read_identity
+from kvorum.storage.migrations.chunks import OnProgress
+from kvorum.storage.migrations.engine_copy import Copied
+from kvorum.storage.start_files import with_later_starts
 
 
 class MigrationResult(NamedTuple):
@@ -55,12 +38,11 @@ class MigrationResult(NamedTuple):
 
 
 def migrate(
-    data: Path, target: str, config: NodeConfig, on_progress: Callable[[int, int], None]
+    data: Path, target: str, config: NodeConfig, on_progress: OnProgress
 ) -> MigrationResult:
     """Migrate the data of a stopped node to the engine ``target``.
 
-    ``on_progress`` is called with the number of rows copied and the approximate total. Raises
-    ``InUse``, ``NotNow`` or ``SettingsInvalid``, in which case the data remains in the old engine.
+    Raises ``InUse``, ``NotNow`` or ``SettingsInvalid``, in which case no data is lost.
     """
     if not has_data(data):
         raise SettingsInvalid(f"{data} is not a node's data directory")
@@ -72,14 +54,61 @@ def migrate(
             files.lock()
             identity = read_identity(files)
             assert identity is not None
+            _check_own_files(data, files, identity)
             result = MigrationResult(identity.engine, 0, False)
             if identity.engine != target:
-                result = _copy_all(data, identity.engine, target, config, on_progress)
-                _switch(files, identity, target)
-            _remove_others(data, target)
+                identity = with_later_starts(files, identity)
+                copied = _convert(data, files, identity, target, config, on_progress)
+                result = MigrationResult(identity.engine, copied.rows, copied.is_resumed)
+            record_choice(files, target)
+            # An identity file from an older copy can name an engine whose files are gone.
+            used_folder(data, target)
+            remove_other_engines(data, target)
             return result
     except (StorageError, OSError) as error:
         raise cannot_use(data, error) from error
+
+
+def _check_own_files(data: Path, files: FileSystem, identity: Identity) -> None:
+    """Refuse a copy of a data directory that has only a link to the original's engine."""
+    folder = engine_folder(data, identity.engine).resolve()
+    is_copy = identity.folder_inode not in (0, files.inode(""))
+    if is_copy and not folder.is_relative_to(data.resolve()):
+        raise SettingsInvalid(
+            f"{data} was not migrated, because it is a copy whose engine is a link to {folder}. "
+            "The migration would delete those files, which the original may still use. Copy the "
+            "directory with `cp -rL`. If it was only moved, first run its node once"
+        )
+
+
+def _convert(
+    data: Path,
+    files: FileSystem,
+    identity: Identity,
+    target: str,
+    config: NodeConfig,
+    on_progress: OnProgress,
+) -> Copied:
+    folder, is_new = used_folder(data, identity.engine), not engine_folder(data, target).exists()
+    find_engine(identity.engine).check_files(str(folder))
+    with closing(open_engine(identity.engine, str(folder), config.engine_url)) as engine:
+        conversion = StoreConversion(data, files, identity, engine, config)
+        try:
+            copied = conversion.copy_to(target, on_progress)
+        except (CopyFailed, SettingsInvalid):
+            if is_new:
+                shutil.rmtree(engine_folder(data, target), ignore_errors=True)
+            raise
+        except StorageError as error:
+            if not is_damage(error):
+                raise
+            raise SettingsInvalid(
+                f"{data} was not migrated, because its files are damaged: "
+                f"{str(error).removesuffix(RECOVERY_ADVICE).rstrip('. ')}. Start the node, let it "
+                "repair itself, and run this command again"
+            ) from error
+        conversion.switch_to(target)
+    return copied
 
 
 @contextmanager
@@ -96,86 +125,3 @@ def _as_owner(folder: Path) -> Iterator[None]:
     finally:
         os.seteuid(0)
         os.setegid(group)
-
-
-def _copy_all(
-    data: Path,
-    source_name: str,
-    target_name: str,
-    config: NodeConfig,
-    on_progress: Callable[[int, int], None],
-) -> MigrationResult:
-    source_folder, target_folder = used_folder(data, source_name), engine_folder(data, target_name)
-    with (
-        closing(open_engine(source_name, str(source_folder), config.engine_url)) as source,
-        closing(_open_target(target_name, target_folder, config)) as target,
-    ):
-        copied, resumed = _copy(source, target, on_progress)
-    return MigrationResult(source_name, copied, resumed)
-
-
-def _open_target(name: str, folder: Path, config: NodeConfig) -> Engine:
-    """Open the engine that receives the data. If it is unusable, leave no new files behind."""
-    with ExitStack() as undo:
-        if not folder.exists():
-            make_folder(str(folder))
-            undo.callback(shutil.rmtree, folder, ignore_errors=True)
-        engine = undo.enter_context(closing(open_engine(name, str(folder), config.engine_url)))
-        sync_directory(folder)
-        engine.check_record(config.frame_bytes_max)
-        undo.pop_all()
-    return engine
-
-
-def _copy(
-    source: Engine, target: Engine, on_progress: Callable[[int, int], None]
-) -> tuple[int, bool]:
-    """Copy the rows that the target engine lacks.
-
-    Returns the number of rows copied, and whether an interrupted migration was resumed.
-    """
-    start_key = b""
-    last = target.scan(b"", END, 1, reverse=True)
-    # A start on a full disk cannot record itself in the engine, but its flushes do.
-    has_flushed = source.get(KEY_FLUSHED) != target.get(KEY_FLUSHED)
-    if last and not has_flushed and source.get(KEY_ENGINE) == target.get(KEY_ENGINE) is not None:
-        start_key = last[0][0] + b"\0"
-    elif last:
-        target.commit([(b"", END)], [], [])
-    resumed = start_key != b""
-    total, copied = source.stats().records, 0
-    while rows := source.scan(start_key, END, ROWS_MAX):
-        first = 0
-        while first < len(rows):
-            size = end = 0
-            for end in range(first, len(rows)):
-                size += len(rows[end][1])
-                if size >= BYTES_MAX:
-                    break
-            target.commit([], [], rows[first : end + 1])
-            first = end + 1
-        copied += len(rows)
-        start_key = rows[-1][0] + b"\0"
-        on_progress(copied, total)
-    return copied, resumed
-
-
-def _switch(files: FileSystem, identity: Identity, target: str) -> None:
-    """Record the new engine in the identity file, preserving the clean-stop marker."""
-    marker = read_clean_stop(files, identity)
-    identity = with_engine(identity, target)
-    write_identity(files, identity)
-    # The clean-stop marker (the file that records a clean shutdown) contains the inode number of
-    # the identity file. The identity file has just been replaced, so rewrite the marker with the
-    # new number.
-    if marker is not None:
-        write_clean_stop(files, identity, marker.position, marker.next_stamp, marker.last_clock)
-
-
-def _remove_others(data: Path, kept: str) -> None:
-    """Remove the files of all built-in engines other than ``kept``."""
-    for name in BUILT_IN:
-        folder = engine_folder(data, name)
-        if name != kept and folder.is_dir():
-            # Errors are ignored, because leftover files only waste space.
-            shutil.rmtree(folder, ignore_errors=True)

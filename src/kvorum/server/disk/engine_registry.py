@@ -21,20 +21,43 @@ from kvorum.storage.engines.memory import MemoryEngine
 
 GROUP: Final = "kvorum.engines"
 # For each built-in engine: its class as "module:class", the third-party package that it needs, and
-# the pip extra that installs that package.
+# the pip extra that installs that package, unless it is installed with kvorum.
 BUILT_IN: Final = {
-    "lmdb": ("kvorum.storage.engines.lmdb:LmdbEngine", "lmdb", "lmdb"),
-    "rocksdb": ("kvorum.storage.engines.rocksdb:RocksdbEngine", "rocksdict", "rocksdb"),
+    "lmdb": ("kvorum.storage.engines.lmdb:LmdbEngine", "lmdb", ""),
+    "rocksdb": ("kvorum.storage.engines.rocksdb:RocksdbEngine", "rocksdict", ""),
     "bdb": ("kvorum.storage.engines.bdb:BdbEngine", "berkeleydb", "bdb"),
     "mysql": ("kvorum.storage.engines.mysql:MysqlEngine", "PyMySQL", "mysql"),
     "sqlite": ("kvorum.storage.engines.sqlite:SqliteEngine", "sqlite3", ""),
 }
 VOLATILE: Final = "memory"  # The engine of nodes that do not persist their data.
+DEFAULT: Final = "rocksdb"
+# The engine of the commands for development, on systems for which the default has no package.
+SUBSTITUTE: Final = "lmdb"
+
+
+def is_default_installed() -> bool:
+    """Return whether RocksDB is available. pip omits its package where that has no wheel."""
+    return find_spec(BUILT_IN[DEFAULT][1]) is not None
 
 
 def default_engine() -> str:
-    """Return the engine for new data. pip omits LMDB on Pythons for which it needs a compiler."""
-    return "lmdb" if find_spec("lmdb") else "sqlite"
+    """Return the engine for a new data directory for which the user has not chosen one.
+
+    Raises ``SettingsInvalid`` if it is not installed, because no other engine is equally safe.
+    """
+    if not is_default_installed():
+        raise SettingsInvalid(
+            "a new data directory uses the engine rocksdb by default, but its package rocksdict "
+            "is not installed. Either install kvorum on a system for which rocksdict has a wheel "
+            "(Python 3.11 to 3.14 with the GIL, on x86-64 or ARM64), or pass --engine lmdb. LMDB "
+            "cannot detect every disk fault, and may then return outdated or deleted records"
+        )
+    return DEFAULT
+
+
+def development_engine() -> str:
+    """Return the engine for the new nodes of local clusters, which must run on every system."""
+    return DEFAULT if is_default_installed() else SUBSTITUTE
 
 
 def published() -> dict[str, EntryPoint]:

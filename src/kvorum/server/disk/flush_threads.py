@@ -3,7 +3,7 @@
 The *sync thread* runs one sync after another for as long as there are unsynced writes. All writes
 that arrive during a sync share the next one (group commit without a timer). The *flush thread*
 commits frozen memtables to the engine in slices, and lets the engine release unused disk space
-or convert its layout between two memtables. Both threads work on jobs that the event loop has
+between two memtables. Both threads work on jobs that the event loop has
 prepared, and send their results back to it. Only the event loop changes the write buffer and the
 log, so a slow sync or flush does not block it.
 
@@ -30,7 +30,6 @@ from kvorum.server.disk.flush_pace import FlushPace
 from kvorum.storage.engine import EngineFailed, EngineFull, Ranges
 from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.key_ranges import add_range
-from kvorum.storage.layout import ConversionStep
 from kvorum.storage.wal import WalSyncTicket
 from kvorum.storage.write_buffer import Memtable, WriteBuffer
 
@@ -74,7 +73,6 @@ class FlushThreads:
         self._requested_checks: Ranges = []  # Ranges of engine keys.
         self._unfinished_check: Ranges = []  # What the engine has returned after an interruption.
         self._is_compacting = False
-        self._has_moved_rows = False  # In the conversion that is under way.
         self._compaction_requested = Event()
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
@@ -107,13 +105,6 @@ class FlushThreads:
             self._syncs.put(partial(self._sync, ticket))
         if buffer.frozen is not None and not self._flushing and not buffer.failed:
             self._begin_flush()
-        step = buffer.conversion_step
-        if step is not None and not (step.is_started or self._flushing):
-            step.is_started = True
-            if buffer.engine.capabilities.instant:
-                self._convert(step)
-            else:
-                self._flushes.put(partial(self._convert, step))
 
     def request_compaction(self) -> None:
         """Tell the engine that a large share of its data has been removed."""
@@ -169,12 +160,6 @@ class FlushThreads:
     def _on_checked(self, unfinished: Ranges) -> None:
         self._is_checking, self._unfinished_check = False, unfinished
         self._begin_check()
-
-    def _on_converted(self, step: ConversionStep, error: Exception | None) -> None:
-        self._on_change()
-        if error is not None:
-            self._buffer.on_engine_error(error)
-        step.on_done()
 
     def _fail(self, error: Exception) -> None:
         self._buffer.on_engine_error(error)
@@ -252,27 +237,6 @@ class FlushThreads:
             filled = (buffer.bytes - frozen.bytes) / room
         # Even a pause of 0 releases the GIL.
         sleep(self._pace.on_chunk(now, waited_seconds, commit.progress, filled))
-
-    def _convert(self, step: ConversionStep) -> None:
-        if self._has_failed or self._stopping.is_set():
-            return
-        layout, began, error = self._buffer.layout, thread_time(), None
-        try:
-            step.moved = layout.convert(step.is_by_table, step.limit)
-            self._has_moved_rows = self._has_moved_rows or step.moved > 0
-            if self._has_moved_rows and not layout.is_converting:
-                self._has_moved_rows = False
-                if layout.engine.stats().compaction_bytes:
-                    self._compaction_requested.set()  # The files still contain the moved rows.
-        except EngineFailed as failure:
-            step.error, error = str(failure) or "the storage engine is unavailable", failure
-        except Exception as failure:
-            self._has_failed = True
-            self._report(partial(self._fail, failure))
-            return
-        step.cpu_us = int((thread_time() - began) * 1_000_000)
-        self._report(partial(self._on_converted, step, error))
-        self._trim()
 
     def _count_requests(self) -> int:
         """Return a number that grows with each write, and each read of a request from the disk."""

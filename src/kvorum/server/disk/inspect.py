@@ -11,6 +11,7 @@ import shutil
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -32,17 +33,18 @@ from kvorum.model.keyspace import (
     SPACE_TABLES,
 )
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableSettings
-from kvorum.server.disk.datadir import STORE_FOLDER, cannot_use, has_data, used_folder
+from kvorum.server.disk.datadir import cannot_use, has_data, used_folder
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder
+from kvorum.server.disk.folders import STORE_FOLDER
 from kvorum.storage.engine import Engine, StorageError
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.flush import flushed_up_to
-from kvorum.storage.identity import FORMAT_WITH_LAYOUT, Identity, read_clean_stop, read_identity
-from kvorum.storage.store import load_layout
-from kvorum.storage.stored_keys import Layout
+from kvorum.storage.identity import Identity, read_clean_stop, read_identity
+from kvorum.storage.migrations.chunks import read_chunks
+from kvorum.storage.migrations.table_layout import needs_table_layout
 from kvorum.storage.wal_replay import apply_segment, read_segment, segment_number
-from kvorum.storage.write_buffer import WriteBuffer
+from kvorum.storage.write_buffer import WriteBuffer, strip_checksum
 
 SCAN_ROWS: Final = 1000
 # Suffixes of the files that an engine never modifies after writing them.
@@ -75,7 +77,7 @@ class DataDirSummary(NamedTuple):
     hints: int
     stale_copies: int
     damaged: int
-    is_converting: bool  # Whether the directory has yet to reach the layout in its identity.
+    is_converting: bool  # Whether the next start must convert the store from the ring layout.
 
 
 def inspect_data_dir(data: Path, config: NodeConfig) -> DataDirSummary:
@@ -141,7 +143,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
     identity = read_identity(files)
     assert identity is not None
     buffer = WriteBuffer(engine)
-    identity = load_layout(buffer, identity)
+    buffer.layout.load()
     log_bytes = first = last = 0
     for name in files.names():
         if segment_number(name) < 0:
@@ -158,7 +160,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
     if stored is not None and stored[4:12] != identity.data_id:
         raise StorageError("the engine's files belong to another data directory")
     topology = buffer.get(KEY_TOPOLOGY)
-    counts, sizes = _count_tables(buffer)
+    counts, sizes, corrupt_ring_rows = _count_tables(buffer)
     names = _table_names(buffer)
     return DataDirSummary(
         identity=identity,
@@ -175,9 +177,8 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
         ],
         hints=sum(1 for _ in _rows(buffer, SPACE_HINTS, BEYOND_HINTS)),
         stale_copies=sum(1 for _ in _rows(buffer, SPACE_ASIDE, b"\x05")),
-        damaged=buffer.quarantine_count,
-        is_converting=buffer.layout.is_converting
-        or (identity.format == FORMAT_WITH_LAYOUT) != (identity.layout is Layout.TABLE),
+        damaged=buffer.quarantine_count + corrupt_ring_rows,
+        is_converting=needs_table_layout(engine, identity),
     )
 
 
@@ -187,15 +188,27 @@ def _rows(buffer: WriteBuffer, start: bytes, end: bytes) -> Iterator[tuple[bytes
         start = rows[-1][0] + b"\0"
 
 
-def _count_tables(buffer: WriteBuffer) -> tuple[Counter[bytes], Counter[bytes]]:
-    """Return the number of records and their bytes, by table id."""
+def _count_tables(buffer: WriteBuffer) -> tuple[Counter[bytes], Counter[bytes], int]:
+    """Return the records and their bytes by table id, and the corrupt rows of the ring layout."""
     counts: Counter[bytes] = Counter()
     sizes: Counter[bytes] = Counter()
-    for key, entry in _rows(buffer, SPACE_RECORDS, SPACE_HINTS):
+    corrupt = 0
+    for key, entry in chain(_rows(buffer, SPACE_RECORDS, SPACE_HINTS), _ring_rows(buffer)):
+        if not entry:
+            corrupt += 1
+            continue
         table_id = key[TABLE_ID_OFFSET : TABLE_ID_OFFSET + TABLE_ID_BYTES]
         counts[table_id] += 1
         sizes[table_id] += len(key) + len(entry)
-    return counts, sizes
+    return counts, sizes, corrupt
+
+
+def _ring_rows(buffer: WriteBuffer) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records that have yet to be converted. A corrupt one has an empty value."""
+    for rows in read_chunks(buffer.engine, SPACE_RECORDS, SPACE_HINTS):
+        for key, stored in rows:
+            if not buffer.overrides(key):
+                yield key, strip_checksum(key, stored)
 
 
 def _table_names(buffer: WriteBuffer) -> dict[bytes, str]:

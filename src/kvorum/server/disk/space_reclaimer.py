@@ -22,8 +22,6 @@ SETTLED_DIVISOR: Final = 10_000
 SETTLE_CHECKS_MAX: Final = 600
 # A postponed compaction is requested again at doubling intervals, up to this many checks.
 RETRY_CHECKS_MAX: Final = 256
-# After this many checks without a compaction, a requested one has begun and its gain is measured.
-IDLE_CHECKS: Final = 3
 
 
 class SpaceReclaimer:
@@ -37,9 +35,7 @@ class SpaceReclaimer:
         self._peak_since_compaction = 0
         self._unsettled_checks = 0
         self._postponed_checks = 0
-        self._idle_checks = 0
         self._compacted_at = SpaceLevel.AMPLE
-        self._converted_bytes = 0
         self._segment = -1  # The WAL's segment at the last check. Each flush begins a new one.
         self._compact_after_segment: int | None = None
 
@@ -81,10 +77,6 @@ class SpaceReclaimer:
             self._compact_after_segment = segment
             buffer.flush_requested = True
         self._last_bytes = data_bytes
-        is_busy = self._compact_after_segment is not None or buffer.engine.is_compacting
-        self._idle_checks = 0 if is_busy else self._idle_checks + 1
-        if shortage and self._idle_checks >= IDLE_CHECKS:
-            shortage.reclaimed_bytes = self._converted_bytes
 
     def _is_retry_due(self) -> bool:
         """The space may have been taken only briefly, for example by an earlier compaction."""
@@ -95,13 +87,9 @@ class SpaceReclaimer:
         return checks.bit_count() == 1 or checks % RETRY_CHECKS_MAX == 0
 
     def _has_grown(self, shortage: SpaceMeter) -> bool:
-        """Return whether the shortage is new or worse. Overwritten values may be its only cause.
-
-        A conversion can use up the gain of a compaction between two checks, and then waits again.
-        """
+        """Return whether the shortage is new or worse. Overwritten values may be its only cause."""
         before, self._compacted_at = self._compacted_at, shortage.level
-        converted, self._converted_bytes = self._converted_bytes, shortage.converted_bytes
-        return shortage.level > before or shortage.converted_bytes > converted
+        return shortage.level > before
 
     def _is_compaction_due(self, data_bytes: int, gain_min: int) -> bool:
         peak = self._peak_since_compaction = max(self._peak_since_compaction, data_bytes)

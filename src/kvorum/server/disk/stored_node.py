@@ -9,8 +9,9 @@ from pathlib import Path
 
 from kvorum.model.cluster.topology import Topology, TopologyInvalid, decode_topology
 from kvorum.server.disk.damaged_files import MEMBERS_FILE
-from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, has_data
+from kvorum.server.disk.datadir import TOPOLOGY_FILE, has_data
 from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.server.disk.folders import STORE_FOLDER
 from kvorum.storage.engine import StorageError
 from kvorum.storage.identity import Identity, read_identity
 

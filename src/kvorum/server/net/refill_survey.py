@@ -19,7 +19,7 @@ from kvorum.protocol.health.survey import Outcome_co, Survey
 from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.wire.codec import MessageInvalid, decode_hello, decode_reply, encode
 from kvorum.wire.framing import HANDSHAKE_BYTES_MAX, FrameInvalid, FrameReader
-from kvorum.wire.messages import RefillResponse, Reject
+from kvorum.wire.messages import Hello, RefillResponse, Reject
 
 if TYPE_CHECKING:
     from kvorum.server.tls.node_identity import Security
@@ -50,7 +50,9 @@ async def await_verdict(
     try:
         while True:
             members = survey.members
-            replies = await asyncio.gather(*(_ask(survey, member, security) for member in members))
+            replies = await asyncio.gather(
+                *(ask(survey.question(one.id), one, security) for one in members)
+            )
             by_member = list(zip(members, replies, strict=True))
             verdict = survey.conclude(
                 {one.id: reply for one, reply in by_member if isinstance(reply, RefillResponse)}
@@ -68,7 +70,7 @@ async def await_verdict(
             server.close()
 
 
-async def _ask(survey: Survey[object], member: Member, security: "Security | None") -> Reject:
+async def ask(hello: Hello, member: Member, security: "Security | None") -> Reject:
     """Return a member's response. Its text completes a sentence that begins with the member."""
     contexts: list[ssl.SSLContext | None] = [] if security is None else [security.contexts.outbound]
     if security is None or security.plain_too:
@@ -77,14 +79,14 @@ async def _ask(survey: Survey[object], member: Member, security: "Security | Non
     for context in contexts:
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
-                return await _exchange(survey, member, context, security)
+                return await _exchange(hello, member, context, security)
         except _FAILURES as error:
             cause = str(error) or "timed out"
     return Reject("", f"is unreachable ({cause})")
 
 
 async def _exchange(
-    survey: Survey[object],
+    hello: Hello,
     member: Member,
     context: ssl.SSLContext | None,
     security: "Security | None",
@@ -95,7 +97,7 @@ async def _exchange(
         if context is not None and not certifies(node_of(certificate), member.name):
             return Reject("certificate", "has the certificate of another node")
         await _authenticate(reader, writer, security)
-        writer.write(encode(survey.question(member.id)))
+        writer.write(encode(hello))
         reply = decode_reply(await _read_frame(reader, RESPONSE_BYTES_MAX))
     if isinstance(reply, RefillResponse):
         return reply

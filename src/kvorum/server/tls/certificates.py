@@ -57,7 +57,7 @@ CERTIFICATE_LIFETIME: Final = datetime.timedelta(days=397)
 # The maximum length of a certificate's common name, in characters (RFC 5280, ub-common-name).
 COMMON_NAME_MAX: Final = 64
 # The label of a PEM block that makes nodes refuse peers without a proof (``peer_trust.py``). Its
-# content is a DER value, because earlier releases ignore only such blocks.
+# content is a DER value, like that of the other blocks.
 PROOF_REQUIRED: Final = "KVORUM PROOF REQUIRED"
 _DER_TRUE: Final = b"\x01\x01\xff"
 # The errors from parsing a certificate or key. An encrypted key raises TypeError.

@@ -5,7 +5,9 @@ A certificate that fails a trial handshake never replaces one that works, but is
 every check, because it may only not be valid yet.
 """
 
+import shlex
 import socket
+import stat
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -46,7 +48,7 @@ class Security:
     ) -> None:
         """Load the certificates. ``hosts`` are the node's names and addresses.
 
-        Raises ``SettingsInvalid`` if a file is missing or invalid.
+        Raises ``SettingsInvalid`` if a file is missing or invalid, or open to all users.
         """
         self._options = options
         self.file = options.file
@@ -70,17 +72,13 @@ class Security:
         # read triggers another reload.
         self._files_seen = self._signatures()
         credentials = certificates.credentials_of(options, member, self._hosts)
+        if exposure := _exposure_of(self.file):
+            raise SettingsInvalid(exposure)
         self._use(credentials, Contexts(credentials.issued, credentials.trust.authorities))
         # Why the files would not work after a restart, or "". A failed trial does not prevent the
         # start, because the clock may still be wrong.
         self.problem = self.contexts.try_handshake()
         self._reported = ("", 0)  # The problem that was logged last, and the hour of that.
-        if self.file.stat().st_mode & 0o077:
-            structlog.get_logger("kvorum").warning(
-                "others_can_read_the_cluster_file",
-                file=str(self.file),
-                advice=f"chmod 600 {self.file}",
-            )
 
     def _use(self, credentials: certificates.Credentials, contexts: Contexts) -> None:
         """Present this certificate on future connections."""
@@ -121,7 +119,7 @@ class Security:
         self.driver.begin()
         previous = self.trust
         try:
-            self.problem = self._renew()
+            self.problem = self._renew() or _exposure_of(self.file)
         except (SettingsInvalid, OSError) as error:
             self.problem = str(error)
         if self.problem:
@@ -213,6 +211,20 @@ class Security:
         if failure not in self._logged_failures:
             self._logged_failures[failure] = None
             env.report("handshake_refused", code="tls", peer=peer, text=reason)
+
+
+def _exposure_of(file: Path) -> str:
+    """Return why the permissions of a cluster file keep a node from starting, or "".
+
+    The group may have access, which is how Kubernetes and Compose share a file with a container.
+    """
+    mode = stat.S_IMODE(file.stat().st_mode)
+    if not mode & (stat.S_IROTH | stat.S_IWOTH):
+        return ""
+    return (
+        f"{file} has the mode {mode:o}, so every user of this machine can use it to control the "
+        f"cluster, and a node does not start with it. Run: chmod o-rwx {shlex.quote(str(file))}"
+    )
 
 
 def _signature(file: Path) -> tuple[int, int, int] | None:

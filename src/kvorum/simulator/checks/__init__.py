@@ -35,8 +35,6 @@ Options of ``kvorum simulate`` add workloads, for which the following must hold:
   would have found.
 - ``--space`` (``disks/disk_space.py``): Small disks never run out, and no repair makes a node
   refuse writes.
-- ``--layouts`` (``disks/layouts.py``): Conversions of the layout keep all of these guarantees,
-  finish, and never leave files that an earlier release would misread.
 - ``--machines`` (``membership/machines.py``): Losing a machine with several nodes loses no write
   that losing one of three single nodes would keep.
 - ``--forgetting`` (``membership/forgetting.py``): Removing dead nodes after ``forget_after_s``

@@ -194,10 +194,10 @@ class DataLoss:
     # Machines that the cluster has removed with their data.
 
     def on_forgotten(self, machine: "Machine") -> None:
-        """Give up the writes that asked for one disk, and have that of a forgotten member."""
+        """Give up the writes of a forgotten member whose own requests have asked for ``w=1``."""
         for copy in machine.copies:
             write = copy.version.write
-            if copy.alive and write.disks_of(write.w) <= 1:
+            if copy.alive and write.w == 1 < write.table.w:
                 copy.alive, self._abandoned[write] = False, Exemption.FORGOTTEN_NODE
 
     def on_declared_lost(self, machine: "Machine") -> None:
@@ -312,6 +312,19 @@ class DataLoss:
         return bool(self.of_leaf(machine, key)) or machine.has_damaged(b"", SPACE_RECORDS)
 
     # Consumers.
+
+    def of_consumer(self) -> Exemption | None:
+        """Return why a consumer may report that its receipts or its lease were lost."""
+        world = self._world
+        causes = (BUFFERED if world.plan.volatile else SYNCED) | Cause.SET_ASIDE
+        machines = world.all_machines.values()
+        losses = {one: self._ledger.losses(one, None, causes=causes) for one in machines}
+        struck = [one for one in machines if losses[one] or one.is_declared_lost]
+        owners = min(one.fewest_owners(bytes(16), 0) for one in machines)
+        is_silent = any(loss.is_silent for each in losses.values() for loss in each)
+        return self.of_failover() or Exemption.LOST_RECEIPT.when(
+            is_silent or len(struck) > min(world.plan.n, owners) // 2
+        )
 
     def of_receipt(self, key: bytes, stored_at: "dict[Machine, int]") -> Exemption | None:
         """Return why a receipt may be lost, given when each machine has stored it."""

@@ -16,8 +16,11 @@ Each failure message begins with the name of its checker:
 - ``lost``: an acknowledged write that should have survived is missing at the end.
 - ``unhealed``: replicas have not converged without reads after all faults were healed, or a
   node's Merkle trees or statistics do not match its records.
+- ``false damage``: a node with intact files reports damage, for example because its Merkle trees
+  are wrong (``runtime/damage_repair.py``).
 - ``missed``: a get that claims to be complete missed a write, although its read quorum overlaps
-  the write quorum and an acknowledging owner still has the write.
+  the write quorum and an acknowledging owner still has the write. With default quorums and
+  durability, no flag excuses such a get.
 - ``listing``: a listing of records repeated a key, or omitted one that all its owners have
   (``workloads/listing.py``).
 - ``unequal``: replicas differ even after every key has been read and repaired.
@@ -76,7 +79,8 @@ Other modules check features that only some plans use:
 - Dead members: ``forgotten`` (``membership/forgetting.py``).
 - Machines: ``machine lost``, ``one machine`` and ``crowded`` (``membership/machines.py``).
 - Consumers: ``follow`` (``workloads/follow.py`` and ``readers/lost_deliveries.py``).
-- Users: ``let in``, ``locked out``, ``impostor`` and ``users differ`` (``requests/users.py``).
+- Users: ``let in``, ``locked out``, ``impostor``, ``users differ``, ``repeated key`` and
+  ``fragile revocation`` (``requests/users.py``).
 - Reads: ``unseen`` (``requests/read_your_writes.py``) and ``range differs``
   (``readers/ranges.py``).
 
@@ -97,6 +101,7 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.cluster.ring import Ring
+from kvorum.model.quorum import Durability
 from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.merge import dot_set_of, values_by_dot, without_data
 from kvorum.model.records.reapable import is_reapable, reapable_at
@@ -335,12 +340,18 @@ class InvariantChecker:
         loss = world.data_loss.of_region(world.all_machines[coordinator])
         return not world.exemptions.use(loss, subject)
 
+    def _is_majority(self, count: int) -> bool:
+        """Return whether a quorum is at least as large as the default one."""
+        return 2 * count > self._world.plan.n
+
     def check_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
         if history is None or not write.versions:
             self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
             return
         history.acked.append(write)
+        is_synced = write.durability >= Durability.QUORUM and self._is_majority(write.w)
+        write.is_firm = is_synced and self._is_majority(stored.primaries_acked)
         self._world.servers.check_put(write, stored)
         self._history.order.on_acknowledged(write, stored)
         if history.lww:
@@ -394,18 +405,7 @@ class InvariantChecker:
                 f"explain only {history.sibling_limit}"
             )
         self._world.wiped_regions.check_get(history, name, found, started_at, known | reaped)
-        ring = self._world.ring_of_member(found.replicas[0])
-        owners_read = sum(replica in ring.owners_of_engine_key(key) for replica in found.replicas)
-        self.check_quorum_overlap(
-            history,
-            name,
-            started_at,
-            ring,
-            owners_read,
-            known | reaped,
-            True,
-            found.may_miss_acknowledged,
-        )
+        self._check_get_overlap(history, name, started_at, found, known | reaped)
         for copy in history.held_before(started_at, found.replicas):
             if not (known | reaped) & copy.version.bit:
                 self._world.fail_unless(
@@ -414,6 +414,23 @@ class InvariantChecker:
                     f"stale: a get of {name} at {found.replicas} misses {copy.version.write.text}, "
                     f"which {copy.machine.name} holds",
                 )
+
+    def _check_get_overlap(
+        self, history: KeyHistory, name: str, started_at: int, found: Found, covered: int
+    ) -> None:
+        ring = self._world.ring_of_member(found.replicas[0])
+        owners = ring.owners_of_engine_key(history.key)
+        self.check_quorum_overlap(
+            history,
+            name,
+            started_at,
+            ring,
+            sum(replica in owners for replica in found.replicas),
+            covered,
+            True,
+            found.may_miss_acknowledged,
+            len(found.replicas),
+        )
 
     def _is_catching_up(self, copy: AcknowledgedCopy, found: Found) -> Exemption | None:
         """Excuse an owner that is catching up, if the get says that it is incomplete.
@@ -457,12 +474,19 @@ class InvariantChecker:
         covered: int,
         by_present_owners: bool = False,
         may_miss: bool = False,
+        quorum: int = 0,
     ) -> None:
         """Check that a read returned every write whose quorum overlaps the read's quorum.
 
         ``asked`` is the number of owners that were read. ``may_miss`` says that the read was
-        flagged as incomplete, or may have gone to former owners.
+        flagged as incomplete, or may have gone to former owners. ``quorum`` is the number of all
+        nodes that were read, if that is known.
+
+        A default quorum must return each firm write, whichever nodes and flags the response has.
         """
+        # A response without the key does not always show which region has served it.
+        knows_region = by_present_owners or not self._world.plan.regions
+        is_default = knows_region and self._is_majority(quorum or asked)
         owners = ring.owners_of_engine_key(history.key)
         partition = ring.partition_of_engine_key(history.key)
         entry = ring.entries[partition]
@@ -477,6 +501,8 @@ class InvariantChecker:
         for write in history.acked:
             if write.acked_at > started_at:
                 continue
+            is_promised = is_default and write.is_firm
+            read = max(asked, self._world.plan.n // 2 + 1) if is_promised else asked
             for version in write.versions:
                 # A retry can store the same put twice, as two versions. One of them might have been
                 # acknowledged only after the read began.
@@ -497,12 +523,12 @@ class InvariantChecker:
                 if is_everywhere:
                     holders |= fetched
                 if (
-                    (len(holders) + asked > len(owners) or is_everywhere)
+                    (len(holders) + read > len(owners) or is_everywhere)
                     and not covered & version.bit
                     and any(c.alive and c.machine.member in holders for c in copies)
                 ):
                     self._world.fail_unless(
-                        Exemption.STALE_READ.when(may_miss)
+                        Exemption.STALE_READ.when(may_miss and not is_promised)
                         or self._world.data_loss.unnoticed(history.key, write.sent_at),
                         write.name,
                         f"missed: a read of {name} at {asked} owners misses {write.text}, which "
@@ -560,6 +586,10 @@ class InvariantChecker:
         if len(siblings) > 1:
             self._world.fail(f"siblings: {name} is last-write-wins but has {len(siblings)} values")
         order = (siblings[0].clock, siblings[0].dot) if siblings else (0, b"")
+        covered = history.reaped_since(started_at)
+        for version in history.versions:
+            covered |= version.bit if version.order <= order else 0
+        self._check_get_overlap(history, name, started_at, found, covered)
         for copy in history.held_before(started_at, found.replicas):
             if (
                 copy.version.order > order

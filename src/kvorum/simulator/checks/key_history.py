@@ -98,6 +98,8 @@ class Write:
     copies: list[AcknowledgedCopy] = field(default_factory=list)
     text: str = ""
     retry: bool | None = None  # The caller's option of that name.
+    # Whether a majority of the owners has acknowledged it, with at least the default durability.
+    is_firm: bool = False
 
     def precedes(self, other: "Write") -> bool:
         """Return whether this write was acknowledged before ``other`` began."""

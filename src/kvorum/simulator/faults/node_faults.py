@@ -16,7 +16,6 @@ from typing import Final
 
 from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
 from kvorum.simulator.faults.damage_faults import DAMAGE_FAULTS
-from kvorum.simulator.faults.layout_changes import convert_layout
 from kvorum.simulator.faults.machine_faults import MACHINE_FAULTS
 from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
 from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
@@ -233,7 +232,7 @@ FAULTS: Final[dict[str, FaultFunction]] = {
         clock_skew, clock_step, slow_disk, full_disk, full_engine, failing_disk,
         failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MEMBERSHIP_FAULTS,
         *REGION_FAULTS, *CLOCK_FAULTS,
-        *DAMAGE_FAULTS, convert_layout,
+        *DAMAGE_FAULTS,
     )
 }  # fmt: skip
 

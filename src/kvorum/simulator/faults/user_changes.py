@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 FIRST_VISITOR: Final = 7001  # Host number of the first client that this module creates.
 USERS: Final = ("shop", "till", "clerk", "guest")
-STRANGER: Final = UserKey("eve", 1, None)
+STRANGER: Final = UserKey("eve", 1, None, key_of(SECRET, "eve", 1))
 CHANGES: Final = 10  # The number of random changes to make for each user.
 VISITS: Final = 50
 IMPOSTORS: Final = 3
@@ -71,7 +71,7 @@ class UserWorkload:
         self._names = USERS[: world.plan.users]
         self._logins: list[UserKey] = [STRANGER]
         self.checks = UserChecks(world)
-        # The test clients, by access key name and member id. Each client uses one access key and
+        # The test clients, by access key and member id. Each client uses one access key and
         # connects to one member.
         self._clients: dict[tuple[str, int], SimulatedClient] = {}
         self._hosts = FIRST_VISITOR
@@ -94,11 +94,11 @@ class UserWorkload:
 
     def _client(self, user: str, key: str, member: int) -> SimulatedClient:
         """Return the client that uses these credentials at a member, reusing it if it exists."""
-        client = self._clients.get((user, member))
+        client = self._clients.get((key, member))
         if client is None:
             client = SimulatedClient(self._world, self._new_host(), True, member)
             client.session.user, client.session.key = user, key
-            self._clients[user, member] = client
+            self._clients[key, member] = client
             client.call_session(lambda session: session.start())
         return client
 
@@ -157,10 +157,13 @@ class UserWorkload:
             change.known_to = tuple(
                 member for member in world.all_machines if member not in answer.unreached
             )
+            self.checks.check_success(change)
             # The response lists no user if a concurrent change has already removed the user.
             if answer.key and answer.users:
                 change.serial = answer.users[0].last
-                self._logins.append(UserKey(change.user, change.serial, change))
+                login = UserKey(change.user, change.serial, change, answer.key)
+                self.checks.check_new_key(login, self._logins)
+                self._logins.append(login)
         world.count(f"user changes {'made' if answer is not None else 'that failed'}")
         world.schedule.note(
             f"{change.what} {change.user} {change.tables}={change.level.name} "
@@ -172,7 +175,7 @@ class UserWorkload:
     def _visit(self) -> None:
         world = self._world
         login, member = self._random.choice(self._logins), self._any_member()
-        client = self._client(login.name, key_of(SECRET, login.user, login.serial), member)
+        client = self._client(login.name, login.key, member)
         request = make_get(DEFAULT_TABLE, "visited", b"", None, None)
         sent_at = world.schedule.now
         client.ask(request, lambda: self._visited(login, member, client, request, sent_at))
@@ -191,8 +194,8 @@ class UserWorkload:
         if any(contact.rejected for contact in client.session.routes.given):
             # Discard the rejected client, because it would never reconnect. Its access key can
             # still become valid later, and is then tested with a new client.
-            if self._clients.get((login.name, member)) is client:
-                del self._clients[login.name, member]
+            if self._clients.get((login.key, member)) is client:
+                del self._clients[login.key, member]
             client.call_session(lambda session: session.close())
         if refused or request.error is None:
             world.count(f"visitors {'refused' if refused else 'served'}")

@@ -19,10 +19,18 @@ OUTAGES: Final = ("kill", "power_loss", "clean_restart", "pause", "isolate")
 REGIONS_SHARE: Final = 0.15  # Share of the plans with two regions.
 STAGGERED_SHARE: Final = 0.6  # Share of the larger plans with a second, later outage.
 STAGGERED_MEMBERS_MIN: Final = 5
+# Share of the plans in which no node crashes and returns, which would keep the dead members.
+CRASHLESS_SHARE: Final = 0.6
+CRASHLESS_FAULTS: Final = ("leave", "join", "pause", "cut_pair", "isolate", "slow_disk", "reset")
 TABLES: Final = (
     TablePlan("default", 2, 2, Durability.QUORUM),
-    TablePlan("loose", 1, 1, Durability.ONE),
+    TablePlan("loose", 2, 2, Durability.ONE),
     TablePlan("seats", 2, 2, Durability.QUORUM, atomic=True),
+)
+# The alternatives to the second table. With ``w=1``, no member may be forgotten.
+LOOSE_TABLES: Final = (
+    *[TABLES[1], TablePlan("loose", 2, 2, Durability.NONE)] * 2,
+    TablePlan("loose", 1, 1, Durability.ONE),
 )
 
 
@@ -42,7 +50,6 @@ def draw_forgetting(seed: int) -> Plan:
     plan.clients, plan.client_timeout = ordinary.clients, ordinary.client_timeout
     failure_at = random.randrange(4 * SECOND, 7 * SECOND)
     plan.faults = _draw_faults(plan, random, failure_at)
-    plan.inside = all(fault.kind != "wiped_disk" for fault in plan.faults)
     # Half of the operations run just before the failure, so that some are not fully replicated.
     periods = ((failure_at - SECOND, failure_at), (0, DURATION_US))
     work = [
@@ -56,7 +63,18 @@ def draw_forgetting(seed: int) -> Plan:
         if operation.kind != "drop"
     ]
     plan.work = tuple(sorted(work, key=lambda operation: operation.at))
+    plan.tables = (TABLES[0], random.choice(LOOSE_TABLES), TABLES[2])
+    if random.random() < CRASHLESS_SHARE:
+        plan.faults = tuple(map(_without_crash, plan.faults))
+    plan.inside = all(fault.kind != "wiped_disk" for fault in plan.faults)
     return plan
+
+
+def _without_crash(fault: PlannedFault) -> PlannedFault:
+    """Return the fault if its node keeps its memory or stays down, and otherwise a clean stop."""
+    if fault.kind in CRASHLESS_FAULTS or fault.duration >= DURATION_US:
+        return fault
+    return PlannedFault(fault.at, "clean_restart", fault.node, duration=fault.duration)
 
 
 def _draw_faults(plan: Plan, random: Random, at: int) -> tuple[PlannedFault, ...]:

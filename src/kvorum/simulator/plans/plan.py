@@ -38,6 +38,7 @@ class TablePlan:
     doomed: bool = False  # Whether the table is dropped halfway through the run.
     sloppy: bool = True
     atomic: bool = False
+    sloppy_reads: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +113,6 @@ class Plan:
     # without knowing that the cluster is new. If false, they start as with ``kvorum up``: together,
     # and knowing that the cluster is new.
     started_by_hand: bool = False
-    # Whether the founding members have the table layout, and other disks adopt the layout of their
-    # cluster, as on real nodes. If false, all disks begin with the ring layout. The default must
-    # stay false, because stored plans omit default values.
-    table_layout: bool = False
     disk_delay: int = 5_000
     disk_bytes: int = (
         0  # The size of each disk, or 0 for no limit (``checks/disks/disk_space.py``).
@@ -150,6 +147,8 @@ class Plan:
     only_given: bool = False
     # Whether the operations in ``work`` are calls of the DynamoDB API (``workloads/dynamodb.py``).
     dynamodb: bool = False
+    # Whether those calls are transfers across the loss of a region (``workloads/transfers.py``).
+    transfers: bool = False
     feeds: bool = False  # Whether consumers read change feeds (``workloads/feeds.py``).
     followed: tuple[str, ...] = ()  # The tables that have a consumer (``workloads/follow.py``).
     backups: tuple[int, ...] = ()  # The times at which backups begin (``workloads/backup.py``).
@@ -235,7 +234,6 @@ class Plan:
             + (f"; {len(self.backups)} backups" if self.backups else "")
             + ("; a continuous backup" if self.backup_service_starts else "")
             + (f"; machines {' '.join(map(str, self.servers))}" if self.servers else "")
-            + ("; table layout" if self.table_layout else "")
             + ("; placed by node" if self.placed_by_node else "")
             + (f"; zones {' '.join(self.zones)}" if self.zones else "")
             + (f"; regions {' '.join(self.regions)}" if self.regions else "")

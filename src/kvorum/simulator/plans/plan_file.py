@@ -30,6 +30,7 @@ from kvorum.simulator.plans.plan import (
     PlannedWork,
     TablePlan,
 )
+from kvorum.simulator.workloads import transfers
 
 DROP: Final = "drop"
 
@@ -183,6 +184,8 @@ def _check(plan: Plan) -> None:
         kinds, names = generate_continuous.KINDS, list(TABLES)
     if plan.dynamodb:
         kinds, names = generate_dynamodb.KINDS, list(generate_dynamodb.TABLE_NAMES)
+    if plan.transfers:
+        kinds, names = transfers.KINDS, [transfers.ACCOUNTS]
     for work in plan.work:
         if work.kind not in kinds or work.table not in names:
             raise PlanInvalid(f"unknown operation kind or table: {work.kind} in {work.table}")

@@ -14,7 +14,7 @@ from kvorum.model.keyspace import (
 from kvorum.protocol.replicas.record_summary import STALE_LEAVES
 from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, EngineStats, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
-from kvorum.storage.stored_keys import engine_key_of, table_key
+from kvorum.storage.stored_keys import engine_key_of
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -26,11 +26,6 @@ _STALE_FLAGS: Final = KEY_SUMMARY + b"/" + STALE_LEAVES
 
 def _size_of(rows: Iterable[tuple[bytes, bytes]]) -> int:
     return sum(len(key) + len(value) for key, value in rows if not key.startswith(_STALE_FLAGS))
-
-
-def places_of(key: bytes) -> tuple[bytes, ...]:
-    """Return the keys under which an engine can hold the row with an engine key."""
-    return (key, table_key(key)) if key.startswith(SPACE_RECORDS) else (key,)
 
 
 def key_of_place(place: bytes) -> bytes:

@@ -12,17 +12,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.model.keyspace import SPACE_BY_TABLE
-from kvorum.protocol.disk.space import Write
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
-from kvorum.simulator.checks.disks.layouts import misread_after_rollback, unfinished_conversion
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
-from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place, places_of
+from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.ledger import Cause, Loss
 from kvorum.simulator.runtime.process import Process
@@ -30,7 +27,7 @@ from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
-from kvorum.storage.stored_keys import Layout
+from kvorum.storage.stored_keys import table_key
 from kvorum.storage.wal_replay import segment_number
 
 if TYPE_CHECKING:
@@ -55,13 +52,6 @@ class Snapshot(NamedTuple):
     earlier_losses: int  # The machine's number of entries in the ledger at that time.
     is_image: bool
     is_damaged: bool
-
-
-class ConversionPace(NamedTuple):
-    """How fast a machine converts its layout. Small stores need a slow pace to meet any fault."""
-
-    records: int = 1 << 20  # The most that one step moves.
-    delay_us: int = 200  # How long a step takes.
 
 
 class Machine:
@@ -96,7 +86,6 @@ class Machine:
         self._skew: int = world.skipped_us
         self.clock_error = 0  # A further error, which the peers must correct (``clock_faults.py``).
         self.was_clock_set_back = False
-        self.conversion_pace = ConversionPace()
         self.slowness = 1  # The factor by which disk syncs are slowed down.
         self.copies: list[AcknowledgedCopy] = []
         # By partition: when the member last started or stopped receiving the partition's writes as
@@ -176,36 +165,11 @@ class Machine:
 
     def place_of(self, key: bytes) -> bytes:
         """Return the key under which the engine holds a row, or would hold a new one."""
-        places = places_of(key)
-        for place in places:
-            if place in self.engine.records:
-                return place
-        is_by_table = any(place.startswith(SPACE_BY_TABLE) for place in self.engine.records)
-        return places[-1] if is_by_table else key
+        return table_key(key) if key.startswith(SPACE_RECORDS) and not self.volatile else key
 
     def true_row(self, key: bytes) -> bytes | None:
         """Return ``rows.get(key)``, without building that dict."""
-        return next(filter(None, map(self.engine.records.get, places_of(key))), None)
-
-    def unfinished_conversion(self) -> str:
-        """Describe a conversion of the layout that could have finished, but has not."""
-        process = self.process
-        if (
-            process is None
-            or self.volatile
-            or self.has_damaged_files
-            or process.node.space.refuses(Write.CLIENT)
-        ):
-            return ""
-        text = unfinished_conversion(self.disk, self.engine.records)
-        return text and f"{self.name} {text}"
-
-    def check_rollback(self) -> None:
-        """Check the files as they are now, which is how a rollback after a crash finds them."""
-        if not self.has_damaged_files and (
-            text := misread_after_rollback(self.disk, self.engine.records)
-        ):
-            self.world.fail(f"no rollback: {self.name} {text}")
+        return self.engine.records.get(self.place_of(key)) or None
 
     # Starting and stopping.
 
@@ -242,7 +206,6 @@ class Machine:
                 faults=self.faults,
                 update_summary=update_summary if keeps_summary else None,
                 tolerates_damage=self.repair.current.tolerates_damage,
-                new_layout=self._new_layout,
             )
         except OSError as error:
             self.note(f"cannot start: {error}")
@@ -285,12 +248,6 @@ class Machine:
                 if key.startswith(SPACE_RECORDS) and not process.stored(key):
                     self.note_loss(Cause.SET_ASIDE, key)
         process.begin()
-
-    @property
-    def _new_layout(self) -> Layout:
-        if not self.world.plan.table_layout:
-            return Layout.RING
-        return Layout.TABLE if self.founding else Layout.UNDECIDED
 
     def kill(self) -> None:
         """Kill the process. Everything that it has written to its files is kept."""

@@ -39,11 +39,10 @@ from kvorum.simulator.runtime.connections import (
     SimulatedPeers,
 )
 from kvorum.simulator.runtime.disk import SyncSnapshot
-from kvorum.simulator.runtime.engine import SimulatedEngine, places_of
+from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineDamaged, EngineFull
 from kvorum.storage.flush import MemtableFlush, sync_now
-from kvorum.storage.layout import ConversionStep
 from kvorum.storage.store import Store
 from kvorum.storage.wal import WalSyncTicket
 from kvorum.storage.write_buffer import ENTRY_OVERHEAD_BYTES, strip_checksum
@@ -120,8 +119,6 @@ class SimulatedEnvironment(Environment):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
         if event == "disk_rolled_back":
             machine.world.ledger.on_rollback_revealed(machine, machine.world.schedule.now)
-        if event == "layout_converted":
-            machine.check_rollback()
         if event == "topology_in_force":
             machine.world.on_topology(machine, self._process.node.ring.topology)
 
@@ -238,7 +235,7 @@ class Process:
             return True
         return key in self.unchecked_writes or (
             isinstance(engine, SimulatedEngine)
-            and any(place in engine.wrong_rows for place in places_of(key))
+            and self.machine.place_of(key) in engine.wrong_rows
             and not self.store.buffer.overrides(key)
         )
 
@@ -396,10 +393,7 @@ class Process:
         if logged:
             self.logged_at = self.schedule.now
         if logged and not (self.unsent or self.env.dirty or self.dies or self.close_after_turn):
-            if (
-                self.store.position > self.store.durable_position
-                or self.store.buffer.conversion_step
-            ):
+            if self.store.position > self.store.durable_position:
                 self.keep_disk_busy()
             return
         if not logged:
@@ -461,9 +455,6 @@ class Process:
                 self._after(
                     FLUSH_SLICE_DELAY_US, self._flush_slice, MemtableFlush(buffer.layout, frozen)
                 )
-        if (step := buffer.conversion_step) is not None and not step.is_started:
-            step.is_started = True
-            self._after(self.machine.conversion_pace.delay_us, self._convert, step)
 
     def sync_setup(self) -> None:
         """Make durable what a workload has stored directly in the node, before any fault."""
@@ -516,22 +507,6 @@ class Process:
         self.store.buffer.retire()
         self.world.count("memtables moved into the engine")
         self.keep_disk_busy()
-
-    def _convert(self, step: ConversionStep) -> None:
-        if self._flushing:
-            self._after(self.machine.conversion_pace.delay_us, self._convert, step)
-            return
-        limit = min(step.limit, self.machine.conversion_pace.records)
-        try:
-            step.moved = self.store.buffer.layout.convert(step.is_by_table, limit)
-        except EngineDamaged:
-            self._on_engine_damaged()
-            return
-        except EngineFull as error:
-            step.error = str(error) or "the storage engine is unavailable"
-        self.world.count("conversion steps")
-        self.machine.check_rollback()
-        self.defer(step.on_done)
 
     # Shutdown.
 

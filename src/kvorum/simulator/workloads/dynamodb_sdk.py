@@ -5,11 +5,8 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from kvorum.base.thresholds import RAFT_LOG_BYTES
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError
-from kvorum.features.atomic.requests import OUTCOME_FORGOTTEN
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
@@ -86,8 +83,7 @@ class Sdk(CoroutineClient):
         except KvorumError as error:
             self._check_promptness(query, target, began, False)
             return NO_RESPONSE, str(error)
-        is_ok = answer.status < 500 or self._is_excused(query, answer)
-        self._check_promptness(query, target, began, is_ok)
+        self._check_promptness(query, target, began, answer.status < 500)
         document = msgspec.json.decode(answer.body or b"{}")  # TagResource returns no body.
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
         world = self._world
@@ -96,18 +92,6 @@ class Sdk(CoroutineClient):
         ):
             name = "ServiceUnavailable"
         return name, document
-
-    def _is_excused(self, query: DynamoQuery, answer: DynamoAnswer) -> bool:
-        """Return whether a server error concerns a retry that the leader cannot deduplicate."""
-        world = self._world
-        return world.liveness is not None and world.exemptions.use(
-            Exemption.FORGOTTEN_PUT_IDS.when(
-                query.attempt > 1
-                and world.fault_injected
-                and RAFT_LOG_BYTES.name in world.plan.thresholds
-                and OUTCOME_FORGOTTEN.encode() in answer.body
-            )
-        )
 
     def _check_promptness(self, query: DynamoQuery, target: int, began: int, ok: bool) -> None:
         liveness = self._world.liveness

@@ -5,8 +5,9 @@ than their lease, often between a delivery and its receipt. All workers are gone
 converges and reaps its tombstones. Then one worker runs until it is idle, and the copy must equal
 the table.
 
-A key may differ only if a loss of data has destroyed the cluster's record of its last delivery
-(``checks/readers/lost_deliveries.py``).
+Workers may raise ``ChangesLost`` only after a failover or a loss of data on several machines. The
+copy is then not compared. Otherwise, a key may differ only if a loss of data has destroyed the
+cluster's record of its last delivery (``checks/readers/lost_deliveries.py``).
 """
 
 import logging
@@ -18,7 +19,7 @@ from kvorum.client.follow.async_worker import BATCH_KEYS, AsyncWorker
 from kvorum.client.follow.requests import RecordKey
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.ops.requests import Get, make_get
-from kvorum.errors import TRANSIENT_ERRORS, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, ChangesLost, KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
 from kvorum.model.key_hashing import SPACE_RECORDS, engine_key, table_id_of
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
@@ -56,6 +57,7 @@ class SimulatedConsumer:
         self._requested_at: dict[int, int] = {}  # When each batch was requested, by its index.
         self.losses = LostDeliveryChecker(world)
         self.excused: list[RecordKey] = []  # The keys that differ because of a loss of data.
+        self.reported_loss = ""  # The text of the error ``ChangesLost``, if a worker has raised it.
         self._processes: list[CoroutineClient] = []
         self._last_error = "it keeps receiving changes or standing by"
 
@@ -163,6 +165,9 @@ class SimulatedConsumer:
                     return
                 else:
                     await process.sleep(RETRY_US)
+            except ChangesLost as error:
+                self.reported_loss = str(error)
+                return
             except KvorumError as error:
                 self._last_error = str(error)
                 await process.sleep(RETRY_US)
@@ -171,6 +176,11 @@ class SimulatedConsumer:
         """Drain the consumer, and describe how its copy differs from the table."""
         is_idle = self.drain(client)
         problems, self.excused = [], []
+        if self.reported_loss:
+            self._world.count("consumers that reported a loss")
+            if self._world.exemptions.use(self._world.data_loss.of_consumer(), self.table):
+                return []
+            return [f"the consumer of {self.table} raises a false alarm: {self.reported_loss}"]
         has_corrupt_key = False
         for key in self._keys():
             get = self._read(client, key)

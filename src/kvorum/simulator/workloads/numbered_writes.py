@@ -170,7 +170,7 @@ class _Operation:
 
     async def _replace_value(self) -> None:
         table, key = AsyncTableCalls(self._process, self._key.table, JSON), self._key.name
-        found = await table.get(key)
+        found = await table.get(key, sloppy=True)  # The write must also work without owners.
         write = self._begin(set(found.values), set(found.values))
         if self._key.table == "lww":
             # An unfinished write is concurrent with this one, and wins if it moves to another node.

@@ -66,9 +66,9 @@ def finding_lines(
 
 
 def mistake_lines(mistakes: list[dict[str, Any]]) -> Iterator[str]:
-    """Describe the invalid tables that the check has corrected, given them ``by_error``."""
+    """Describe the invalid tables that kvorum has corrected, given them ``by_error``."""
     if mistakes:
-        yield "AWS would refuse these tables of the tests, which the check has accepted:"
+        yield "AWS would refuse these tables of the tests, which kvorum has accepted:"
     for mistake in mistakes:
         first, *others = mistake["tables"]
         yield f"    {first}{f' and {len(others)} more' * bool(others)}: {mistake['error']}"

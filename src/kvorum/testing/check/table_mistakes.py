@@ -1,7 +1,7 @@
 """Corrects the table definitions of tests that AWS refuses, but other emulators accept.
 
-One such table would fail a whole suite, so that nothing is checked. Both checks therefore correct
-the request before it reaches the node, and report each mistake.
+One such table would fail a whole suite, so that nothing is checked. Both checks and ``kvorum
+dynamodb run`` therefore correct the request before it reaches the node, and report each mistake.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,6 +1,8 @@
 """Describes a DynamoDB call of a test command: the lines that made it, and its request's shape."""
 
 import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path, PurePosixPath
@@ -46,6 +48,7 @@ class Call:
     has_succeeded: bool = False  # Set only for the pages and batches that are to be judged.
     needs_one_page: bool = False
     was_partial: bool = False  # Whether the response had a next page or unprocessed items.
+    was_changed: bool = False  # Whether a probe has made the response partial.
     missing_follow_ups: int = 0
     is_continued: bool = False  # Whether a follow-up has come from the same ``entry``.
     # Whether a loop has looked for the items again after this batch has deleted them. It would have
@@ -113,6 +116,18 @@ def is_test(line: Line) -> bool:
     file = PurePosixPath(line.file)
     is_in_folder = not file.is_absolute() and not TEST_FOLDERS.isdisjoint(file.parts[:-1])
     return is_in_folder or bool(TEST_FILE.search(file.name))
+
+
+def generic_lines(calls: Iterable[Call]) -> set[Line]:
+    """Return the lines that send several operations, as a wrapper of the SDK's client does."""
+    senders = Counter(line for line, _ in {(c.lines[0], c.operation) for c in calls if c.lines})
+    return {line for line, operations in senders.items() if operations > 1}
+
+
+def specific_line(lines: Sequence[Line], generic: set[Line]) -> Line | None:
+    """Return the innermost line of the program that is not ``generic``, or else the innermost."""
+    specific = [line for line in lines if line not in generic and not is_test(line)]
+    return next(iter(specific or lines), None)
 
 
 def _details(operation: str, document: Document) -> str:

@@ -13,6 +13,7 @@ import msgspec
 from kvorum.base.overrides import override
 from kvorum.errors import InUse, KvorumError
 from kvorum.testing.command.forwarding import Connection, Request, Response, Send, end_to_end
+from kvorum.testing.command.lenient_tables import LenientTables
 from kvorum.testing.command.worker_nodes import NO_WORKER, WorkerNodes
 
 HOST: Final = "127.0.0.1"
@@ -31,7 +32,9 @@ class Gateway(ThreadingTCPServer):
     daemon_threads = True
     request_queue_size = 1024  # An SDK may open a connection for each of many concurrent calls.
 
-    def __init__(self, port: int, nodes: WorkerNodes, interceptor: Interceptor | None) -> None:
+    def __init__(
+        self, port: int, nodes: WorkerNodes, tables: LenientTables, interceptor: Interceptor | None
+    ) -> None:
         """The ``port`` 0 selects a free one. Raises ``InUse``."""
         try:
             super().__init__((HOST, port), _Handler)
@@ -39,6 +42,7 @@ class Gateway(ThreadingTCPServer):
             raise InUse(f"cannot listen on port {port} of {HOST}: {error.strerror}") from None
         self.endpoint_url = f"http://{HOST}:{self.server_address[1]}"
         self._nodes = nodes
+        self._tables = tables
         self._interceptor = interceptor
         self.has_calls = False
         self.lacks_preload = False  # Whether a JavaScript SDK has called without ``preload.cjs``.
@@ -75,6 +79,8 @@ class Gateway(ThreadingTCPServer):
         agent = request.headers.get("user-agent", "")
         if WORKER_HEADER not in request.headers and any(sdk in agent for sdk in JAVASCRIPT_SDKS):
             self.lacks_preload = True
+        # A redirected request still has the path of its client's own endpoint or proxy.
+        request = self._tables.correct(request._replace(path="/"))
 
         def send_call(call: Request) -> Response:
             response = send(call)

@@ -1,26 +1,24 @@
 // Node.js loads this file into every process of `kvorum dynamodb run` and `kvorum dynamodb check`.
 //
-// It sends all DynamoDB requests to the gateway, whatever endpoint their client has, and names their
-// test worker. In a check, it also names the lines that made each call, and records which members
-// of a response are read. It judges nothing: calls.py and verdicts.py interpret its observations.
+// With redirection.cjs, it sends all DynamoDB requests to the gateway, and names their test worker.
+// In a check, it also names the lines that made each call, and records which members of a response
+// are read. It judges nothing: calls.py and verdicts.py interpret its observations.
 "use strict";
 
 const { AsyncLocalStorage } = require("async_hooks");
 const childProcess = require("child_process");
 const fs = require("fs");
 const http = require("http");
-const https = require("https");
 const Module = require("module");
 const path = require("path");
 const { fileURLToPath } = require("url");
 const { inspect } = require("util");
+const { WORKER_HEADER, header, install, redirectClient, requestGateway } = require("./redirection.cjs");
 
 // See the class Settings and the function _environment in process.py.
 const encodedSettings = process.env.KVORUM_TEST_COMMAND;
 const settings = JSON.parse(encodedSettings || "null");
-const gateway = settings && new URL(settings.endpoint);
 
-const WORKER_HEADER = "x-kvorum-worker";
 const STACK_HEADER = "x-kvorum-stack";
 const CALL_HEADER = "x-kvorum-call";
 // For each operation, the member of its response that shows whether the response is partial.
@@ -49,7 +47,6 @@ const SHELL_NAME = /^[A-Za-z_]\w*$/;
 // Test suites replace these with mocks, so keep the originals.
 const { appendFileSync, existsSync, unlinkSync, writeFileSync } = fs;
 const { spawnSync } = childProcess;
-const plainRequest = http.request;
 
 // ---- Child processes
 
@@ -164,11 +161,11 @@ function replaceDynalite() {
   }
 
   function returnNode(done) {
-    const options = { method: "POST", headers: { [WORKER_HEADER]: workerId() }, agent: false };
+    const options = { method: "POST", headers: { [WORKER_HEADER]: workerId() } };
     const file = lock;
     lock = null;
     delete process.env[DYNALITE_VARIABLE];
-    const request = plainRequest(`${settings.endpoint}/kvorum/reset`, options, (response) => {
+    const request = requestGateway("/kvorum/reset", options, (response) => {
       if (response.statusCode === 200) ifRunning(() => unlinkSync(file));
       response.resume().on("end", done);
     });
@@ -178,8 +175,7 @@ function replaceDynalite() {
   const { createServer } = http;
   http.createServer = function (...parameters) {
     const server = createServer.apply(this, parameters);
-    // With --frozen-intrinsics, `callStack` would throw.
-    if (Object.isFrozen(Error) || callStack().packages[0] !== "dynalite") return server;
+    if (callStack().packages[0] !== "dynalite") return server;
     borrowNode(); // Do it now, because `listen` may be called within the time limit of a test.
     const { listen, close } = server;
     server.listen = (...options) => (borrowNode(), listening.add(server), listen.apply(server, options));
@@ -205,6 +201,7 @@ let callCount = 0;
 // Node.js and the test runners apply source maps only when they format a stack, but jest then also
 // replaces the names of functions. The stack is therefore taken twice: as text, and from V8.
 function callStack() {
+  if (Object.isFrozen(Error)) return { frames: [], packages: [], isPaginated: false }; // With --frozen-intrinsics.
   const { stackTraceLimit, prepareStackTrace } = Error;
   Error.stackTraceLimit = CAPTURED_FRAMES_MAX;
   const texts = String(new Error().stack).split("\n").slice(1);
@@ -215,7 +212,7 @@ function callStack() {
   const packages = [];
   for (const [index, text] of texts.entries()) {
     const [, location, number] = FRAME.exec(text) || [];
-    if (!location || location === __filename) continue;
+    if (!location || path.dirname(location) === __dirname) continue;
     const [, name] = PACKAGE.exec(location) || [];
     if (name && !frames.length) packages.push(name);
     if (location.includes("/node_modules/")) continue;
@@ -234,7 +231,14 @@ function stackHeader(frames) {
   return { [STACK_HEADER]: encodeURIComponent(JSON.stringify(frames.map((frame) => frame.line))) };
 }
 
-function newCall() {
+// Without a check, only lenient_tables.py needs to know whether a test has made a call.
+function needsLines(operation) {
+  return settings.is_check || String(operation).includes("CreateTable");
+}
+
+// A call without an id is not watched.
+function newCall(operation) {
+  if (!needsLines(operation) || Object.isFrozen(Error)) return {};
   const id = `${threadName}-${++callCount}`;
   const { frames, packages, isPaginated } = callStack();
   if (isPaginated) record({ call: id, kind: "paginated" });
@@ -242,8 +246,8 @@ function newCall() {
 }
 
 // Events are written at once, because test runners kill their workers without notice.
-function record(event) {
-  const file = path.join(settings.folder, `events-${threadName}.jsonl`);
+function record(event, prefix = "events") {
+  const file = path.join(settings.folder, `${prefix}-${threadName}.jsonl`);
   ifRunning(() => appendFileSync(file, `${JSON.stringify(event)}\n`));
 }
 
@@ -269,7 +273,7 @@ function watchedTables(unprocessed, onRead) {
 // or that a promise is "resolved" with it.
 function watched(response, call) {
   const rest = REST[call.operation];
-  if (!rest || typeof response !== "object" || response === null) return response;
+  if (!settings.is_check || !rest || typeof response !== "object" || response === null) return response;
   const recorded = new Set();
   const note = (kind) => {
     if (recorded.has(kind)) return;
@@ -341,7 +345,9 @@ function wrapOnce(owner, name, wrap) {
 function watchVersion3(client) {
   wrapOnce(Object.getPrototypeOf(client.prototype), "send", (send) => function (...parameters) {
     if (!String(this.config?.serviceId).startsWith("DynamoDB")) return send.apply(this, parameters);
-    const call = newCall();
+    redirectClient(this);
+    const [command, options] = parameters;
+    const call = { ...newCall(command?.constructor?.name), abortSignal: options?.abortSignal };
     const watching = (callback) => (error, response) => callback(error, watched(response, call));
     const changed = parameters.map((one) => (typeof one === "function" ? watching(one) : one));
     const promise = currentCall.run(call, () => send.apply(this, changed));
@@ -351,8 +357,8 @@ function watchVersion3(client) {
 
 function watchVersion2(service) {
   wrapOnce(service.prototype, "addAllRequestListeners", (addListeners) => function (request) {
-    const call = newCall();
-    call.operation = request.operation[0].toUpperCase() + request.operation.slice(1);
+    const operation = request.operation[0].toUpperCase() + request.operation.slice(1);
+    const call = { ...newCall(operation), operation };
     addListeners.call(this, request);
     request.on("afterBuild", () => Object.assign(request.httpRequest.headers, call.headers));
     request.on("success", (response) => (response.data = watched(response.data, call)));
@@ -369,7 +375,7 @@ function onModule(name, exports) {
   const service = services.find((one) => own(one, "serviceIdentifier") === "dynamodb");
   if (!client?.prototype && !service) return;
   waitForNode();
-  if (settings.is_check) service ? watchVersion2(service) : watchVersion3(client);
+  service ? watchVersion2(service) : watchVersion3(client);
 }
 
 function watchModules() {
@@ -395,72 +401,31 @@ function watchJest(runtime) {
   });
 }
 
-// ---- HTTP
-
-function header(headers, wanted) {
-  return headers[Object.keys(headers).find((name) => name.toLowerCase() === wanted)];
-}
+// ---- The hooks of redirection.cjs
 
 function labels(headers, operation) {
-  if (!settings.is_check || header(headers, STACK_HEADER)) return {};
+  if (!needsLines(operation) || header(headers, STACK_HEADER)) return {};
   const call = currentCall.getStore();
   // The response of an unknown client cannot be watched.
-  if (!call) return stackHeader(callStack().frames);
+  if (!call?.id) return stackHeader(callStack().frames);
   call.operation = operation;
   return call.headers;
 }
 
-function redirect(module) {
-  const request = module.request;
-  module.request = function (...parameters) {
-    const hasUrl = typeof parameters[0] === "string" || parameters[0] instanceof URL;
-    const [options, callback] = parameters.slice(hasUrl ? 1 : 0);
-    const headers = options?.headers || {};
-    const [service, operation] = String(header(headers, "x-amz-target")).split(".");
-    const isControl = String(options?.port) === gateway.port && options.path?.startsWith("/kvorum/");
-    if (!service.startsWith("DynamoDB") && !isControl) return request.apply(this, parameters);
-    const kept = Object.entries(headers).filter(([name]) => name.toLowerCase() !== "host");
-    const added = { [WORKER_HEADER]: workerId(), ...(isControl ? {} : labels(headers, operation)) };
-    const redirected = {
-      ...options,
-      protocol: "http:",
-      host: gateway.hostname,
-      hostname: gateway.hostname,
-      port: gateway.port,
-      path: isControl ? options.path : "/",
-      headers: { ...Object.fromEntries(kept), ...added },
-      // An agent for TLS, or for a proxy, cannot reach the gateway.
-      agent: options.agent?.constructor === http.Agent ? options.agent : undefined,
-    };
-    return plainRequest.call(http, redirected, callback);
-  };
-}
-
-// Tests use fetch to control their node, for example to reset it.
-function nameWorkerInFetch() {
-  const { fetch } = globalThis;
-  if (!fetch) return;
-  globalThis.fetch = function (resource, options) {
-    if (!`${resource?.url ?? resource}/`.startsWith(`${settings.endpoint}/`)) {
-      return fetch.call(this, resource, options);
-    }
-    const headers = new Headers(options?.headers ?? resource.headers);
-    headers.set(WORKER_HEADER, workerId());
-    return fetch.call(this, resource, { ...options, headers });
-  };
+// See missed_calls.py.
+function onMissed(headers, operation, peer, wasSent) {
+  const [line] = JSON.parse(decodeURIComponent(header(headers, STACK_HEADER) ?? "[]"));
+  record({ operation, peer, was_sent: wasSent, line: line ?? callStack().frames[0]?.line }, "missed");
 }
 
 if (settings) {
   restoreVariables();
   keepPreloadInChildren();
   replaceDynalite();
-  redirect(http);
-  redirect(https);
+  const abortSignal = () => currentCall.getStore()?.abortSignal;
+  install(settings.endpoint, { threadName, workerId, labels, abortSignal, onMissed });
   Module.syncBuiltinESMExports();
-  nameWorkerInFetch();
   watchModules();
-  if (settings.is_check) {
-    allowClones();
-    process.setSourceMapsEnabled?.(true);
-  }
+  process.setSourceMapsEnabled?.(true);
+  if (settings.is_check) allowClones();
 }

@@ -17,7 +17,6 @@ import msgspec
 
 from kvorum.api.emulator import request_headers
 from kvorum.api.emulator.behaviors import Behavior
-from kvorum.testing.check.table_mistakes import TableMistake, corrected
 from kvorum.testing.command.calls import Call, call_of
 from kvorum.testing.command.forwarding import TARGET, Document, Request, Response, Send
 from kvorum.testing.command.script_functions import function_at
@@ -49,7 +48,6 @@ class Probes:
         self._lock = Lock()
         self.calls: list[Call] = []  # All calls of the program.
         self.lines: dict[str, Line] = {}  # By the caller that explanations repeat.
-        self.table_mistakes: list[TableMistake] = []
         # The calls that wait for each follow-up, by the worker. The latest call is last.
         self._waiting: dict[tuple[str, Hashable], list[Call]] = {}
         self._last_probed: dict[tuple[str, bytes], Call] = {}  # By the worker and the body.
@@ -65,12 +63,6 @@ class Probes:
             follow_ups = [*_follow_ups(call.operation, document)]
         except (msgspec.DecodeError, AttributeError, LookupError, TypeError, ValueError):
             return send(request)  # It is compressed, or malformed, which the node will report.
-        # A call without a line may be a test's own. The program's mistakes must fail as in AWS.
-        if call.operation == "CreateTable" and (call.is_exempt or not call.lines):
-            body, mistakes = corrected(request.body)
-            request = request._replace(body=body)
-            with self._lock:
-                self.table_mistakes += mistakes
         if call.is_exempt:
             return send(request.exempt())
         with self._lock:
@@ -145,6 +137,7 @@ class Probes:
             limited = send(request.with_document(document | {"Limit": scanned}))
             if limited.status == 200 and limited.document.get("Items") == page.get("Items"):
                 response, key = limited, limited.document.get("LastEvaluatedKey")
+                call.was_changed = key is not None
         if key is not None:
             self._expect(exchange, document | {"ExclusiveStartKey": key})
         return response
@@ -184,7 +177,7 @@ class Probes:
             result = response.document | {member: unprocessed}
             if call.operation == "BatchGetItem":
                 result["Responses"] = {table: [] for table in unprocessed} | result["Responses"]
-            response = response.with_document(result)
+            response, call.was_changed = response.with_document(result), True
             self._last_probed[worker, request.body] = call
         if unprocessed:
             self._expect(exchange, {"RequestItems": unprocessed})

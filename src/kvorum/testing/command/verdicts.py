@@ -12,7 +12,7 @@ from kvorum.api.emulator.behaviors import Behavior
 from kvorum.api.emulator.strict.pages import FIX as FIX_OF_PAGES
 from kvorum.testing.check.partial_results import Evidence, Handling, Level, Rest, level_of
 from kvorum.testing.check.report import GENERATED
-from kvorum.testing.command.calls import Call, Frame, is_test, line_of
+from kvorum.testing.command.calls import Call, Frame, generic_lines, is_test, line_of, specific_line
 from kvorum.testing.command.probes import UNPROCESSED
 from kvorum.testing.command.script_functions import function_at
 from kvorum.testing.strict.call_sites import Line
@@ -84,8 +84,7 @@ def read_uses(folder: Path, root: Path) -> dict[str, Use]:
 
 def judge_calls(calls: Sequence[Call], uses: Mapping[str, Use]) -> Iterator[Verdict]:
     """Judge the pages and batches among all calls of the program."""
-    senders = Counter(line for line, _ in {(c.lines[0], c.operation) for c in calls if c.lines})
-    generic = {line for line, operations in senders.items() if operations > 1}
+    generic = generic_lines(calls)
     judged = [(call, use, _line_at_fault(call, use, generic)) for call, use in _judged(calls, uses)]
     # A loop may stop as soon as it has enough items, so one call that asks clears its line.
     careful = {(line, call.subject) for call, use, line in judged if use.is_asked}
@@ -206,8 +205,7 @@ def _line_at_fault(call: Call, use: Use, generic: set[Line]) -> Line | None:
     lines = call.lines[call.lines.index(keeper) :] if keeper else call.lines
     if use.reader in lines[:1]:
         return use.reader
-    specific = [line for line in lines if line not in generic and not is_test(line)]
-    return next(iter(specific or lines), None)
+    return specific_line(lines, generic)
 
 
 def judge_explanations(

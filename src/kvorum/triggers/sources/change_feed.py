@@ -74,7 +74,7 @@ class ChangeFeedSource(LeasedSource):
         if self.client.runtime.now() >= self._saved_at + interval:
             self._save()
         if self._batch.handled == len(self._batch.changes):
-            self._watch.search_unless_quiet(self._search)
+            self._watch.search_unless_quiet(self._search, self.is_endless)
         batch = self._batch
         return [
             Event(
@@ -93,7 +93,7 @@ class ChangeFeedSource(LeasedSource):
         """Fetch until there are changes or all logs have ended. Return whether there are none."""
         while True:
             before = self._batch.end
-            if self._fetch(wait_us) or self._batch.changes:
+            if self._fetch(wait_us, confirms_end=not self.is_endless) or self._batch.changes:
                 return not self._batch.changes
             if self._batch.end == before:
                 raise QuorumNotMet(
@@ -102,10 +102,10 @@ class ChangeFeedSource(LeasedSource):
                 )
             wait_us = 0
 
-    def _fetch(self, wait_us: int) -> bool:
+    def _fetch(self, wait_us: int, confirms_end: bool = False) -> bool:
         """Fetch more changes, and return whether every log has been read to its end."""
         request = make_changes_request(
-            self.table, self._batch.end, wait_us, self._watch.node, self.is_endless
+            self.table, self._batch.end, wait_us, self._watch.node, self.is_endless, confirms_end
         )
         request.hedge_delay_us = wait_us + OVERTIME.us
         request.timeout = wait_us + self.client.runtime.timeout_us

@@ -11,7 +11,7 @@ from kvorum.client.arguments import JSON
 from kvorum.client.dynamodb import DynamoRequest, error_of
 from kvorum.client.follow.requests import make_list_request
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, ChangesLost
+from kvorum.errors import BadRequest, ChangesLost, QuorumNotMet
 from kvorum.model.tables import LEASES
 from kvorum.triggers.event import Event
 from kvorum.triggers.log import logger
@@ -187,11 +187,14 @@ class DynamoDBStreamSource(LeasedSource):
         if not self._pending or self.client.runtime.now() >= self._save_due_at:
             self._save()
         if not self._pending:
-            self._watch.search_unless_quiet(self._search)
+            self._watch.search_unless_quiet(self._search, self.is_endless)
         return [self._pending[at][2] for at in range(min(limit, len(self._pending)))]
 
     def _search(self, wait_us: int) -> bool:
-        """Poll the shards for up to ``wait_us``. Return whether they certainly have no records."""
+        """Poll the shards for up to ``wait_us``. Return whether they certainly have no records.
+
+        A trigger that would stop at an empty result polls until it has records or is certain.
+        """
         deadline = self.client.runtime.now() + wait_us
         while True:
             if not self._iterators:
@@ -202,8 +205,15 @@ class DynamoDBStreamSource(LeasedSource):
                     return False
                 is_complete &= self._is_at_end
             is_idle = is_complete and bool(self._iterators)
-            if is_last_round or (is_idle and self._watch.can_wait):
-                return is_idle
+            if is_idle and (is_last_round or self._watch.can_wait):
+                return True
+            if is_last_round and self.is_endless:
+                return False
+            if self.client.runtime.now() >= deadline + self.client.runtime.timeout_us:
+                raise QuorumNotMet(
+                    f"the stream of {self.table} has not been read to its end in time, so there "
+                    "may be more changes"
+                )
             self.client.runtime.idle(POLL_INTERVAL_US)
 
     def _poll(self, position: StreamPosition, shard: str) -> bool:
@@ -217,7 +227,7 @@ class DynamoDBStreamSource(LeasedSource):
         except _IteratorExpired:
             progress.iterator = ""
             iterator = self._new_iterator(position, shard)
-            page = self._call("GetRecords", ShardIterator=iterator)
+            page = self._call("GetRecords", ShardIterator=iterator, ReportEnd=True)
         self._is_at_end = page.get("IsAtEnd", False)
         del self._iterators[shard]  # A busy shard goes to the end, so that the others get a turn.
         if "NextShardIterator" in page:

@@ -32,15 +32,16 @@ class IdleWatch:
         self._is_idle = False
         self._search_due_at = 0
 
-    def search_unless_quiet(self, search: Callable[[int], bool]) -> None:
+    def search_unless_quiet(self, search: Callable[[int], bool], is_endless: bool) -> None:
         """Call ``search``, unless the source is idle and the table stays quiet for ``WAIT_US``.
 
         ``search`` gets the time for which it may wait, and returns whether the source is idle.
+        Reports of writes can be late, so only a trigger that ``is_endless`` relies on them.
         """
         client, wait_us = self._client, WAIT_US
         if not self._stamps and (first := self._wait(0)) is not None:
             self._stamps, self._is_idle = first.stamps, False
-        if self._is_idle and (answer := self._wait(WAIT_US)) is not None:
+        if is_endless and self._is_idle and (answer := self._wait(WAIT_US)) is not None:
             self._stamps, wait_us = answer.stamps, 0
             if answer.is_quiet and client.runtime.now() < self._search_due_at:
                 return

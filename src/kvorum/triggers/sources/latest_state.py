@@ -110,7 +110,7 @@ class LatestStateSource(Source):
     @override
     def read(self, limit: int) -> list[Event]:
         if not self._pending:
-            self._watch.search_unless_quiet(self._take)
+            self._watch.search_unless_quiet(self._take, self.is_endless)
             self.check()  # Otherwise an empty batch would look as if no change were left.
         return [
             Event(

@@ -5,8 +5,7 @@ it has been copied, so an interrupted migration is simply repeated.
 
 Format 1 has the keys ``trigger/TABLE/NAME`` in ``kvorum.leases``, ``TABLE/trigger/NAME`` in
 ``kvorum.consumers``, and ``TABLE/NAME`` in ``kvorum.dead-letters``. A trigger migrates them when it
-becomes active. Until then they belong to whichever table has that name. The old lease stays taken
-for a week, so that processes of the earlier release keep standing by.
+becomes active. Until then they belong to whichever table has that name.
 """
 
 from collections.abc import Callable
@@ -28,11 +27,9 @@ from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import SourceTable
 from kvorum.triggers.state.records import LegacyLetterRecords
 
-# Compatibility with clients of 4a426a3: this record takes the place of a trigger's old lease.
-# A standby of that release would otherwise become active too, and start from the oldest change.
-MIGRATED_SECONDS: Final = 7 * 86_400
+# Compatibility with data of 0.8.0: after a migration, it left this record in the old lease's place.
 MIGRATED: Final = LeaseRecord(
-    "migrated", "a newer release of kvorum", MIGRATED_SECONDS * 1_000_000, b""
+    "migrated", "a newer release of kvorum", 7 * 86_400 * 1_000_000, b""
 ).encode()
 
 
@@ -52,7 +49,7 @@ def legacy_feed_position(table: str, name: str, found: Found[bytes]) -> list[int
 
 
 class PositionMigration:
-    """Moves the position of a trigger that reads a log, once no older process is running it."""
+    """Moves the position of a trigger that reads a log out of its old lease."""
 
     def __init__(self, client: Client, table: SourceTable, name: str, ttl_us: int) -> None:
         self._client = client
@@ -71,11 +68,11 @@ class PositionMigration:
                 return False
             copy_position(lease.payload)
             lease.check()
-            leases.set(lease.key, MIGRATED, ttl_seconds=MIGRATED_SECONDS)
-        lease.release()
         if self._table.items is None:
             with suppress(UnknownTable):
                 client.table(CONSUMERS).delete(legacy_position_key(self._table.name, self._name))
+        lease.release()
+        leases.delete(lease.key)
         return True
 
 

@@ -129,6 +129,9 @@ class LambdaTarget(Target):
     @override
     def deliver(self, events: Sequence[Event]) -> None:
         records = [self._record_of(event) for event in events]
+        for event, record in zip(events, records, strict=True):
+            if not event.stream_record:
+                _check_key_attributes(record["dynamodb"])
         numbers = [record["dynamodb"]["SequenceNumber"] for record in records]
         _raise_failures(self._function.invoke({"Records": records}), numbers)
 
@@ -156,9 +159,9 @@ class LambdaTarget(Target):
         }
         decoded = self._source.change_of(event)
         if not event.deleted:
-            change["NewImage"] = _image(decoded.value) | keys
+            change["NewImage"] = keys | _image(decoded.value)
         if event.old_value is not None:
-            change["OldImage"] = _image(decoded.old_value) | keys
+            change["OldImage"] = keys | _image(decoded.old_value)
         table_arn = f"arn:aws:dynamodb:{_region()}:{ACCOUNT}:table/{self._source.table}"
         record = {
             "eventID": event.id,
@@ -174,6 +177,18 @@ class LambdaTarget(Target):
     @override
     def close(self) -> None:
         self._function.close()
+
+
+def _check_key_attributes(change: dict[str, Any]) -> None:
+    """Raise ``Rejected`` if an image cannot hold both the record's key and the value's fields."""
+    for image in filter(None, (change.get("NewImage"), change.get("OldImage"))):
+        for name, attribute in change["Keys"].items():
+            if image[name] != attribute:
+                raise Rejected(
+                    f"the value has a field {name!r} that differs from the record's {name}, and "
+                    "the 'lambda' format has only one attribute for both. Rename the field, or use "
+                    "a plain function or a webhook"
+                )
 
 
 def _raise_failures(response: object, numbers: list[str]) -> None:

@@ -35,8 +35,8 @@ class HashesQuery(ReadRequest, tag=94):
     ended: int = 0  # The Unix time in seconds at which the backup ended.
     # The number of seconds until the next backup, or 0 to leave the interval unchanged.
     every: int = 0
-    # The Unix time at which an incomplete backup ended. It is sent in place of ``ended``, so that
-    # earlier releases do not mistake the backup for a complete one.
+    # The Unix time at which an incomplete backup ended. It is sent in place of ``ended``, which
+    # dates only complete backups.
     incomplete_ended: int = 0
     missing_regions: list[str] = []  # The regions whose writes the incomplete backup may lack.
     # A random id of the running backup. With an id, former owners report their hashes too, and the
@@ -50,6 +50,8 @@ class HashesQuery(ReadRequest, tag=94):
     # ``UNDO``, and the tables that it is about to write, each with its name in the backup.
     purpose: str = ""
     tables: dict[str, str] = {}
+    # With ``restorable``: how long the backup keeps its data, or 0 if it removes nothing.
+    keep_seconds: int = 0
 
     has_large_response = True
 

@@ -43,11 +43,15 @@ class ChangesQuery(LongPoll, tag=152):
     wait_ms: int = 0  # The maximum time to wait for a change. The node may respond earlier.
     # Whether the consumer knows the error code ``CHANGES_LOST``. Otherwise it gets ``BAD_REQUEST``.
     knows_changes_lost: bool = False
-    # If not 0, each owner stops reading at about this many changes. Older nodes ignore it.
+    # If not 0, each owner stops reading at about this many changes.
     changes_max: int = 0
     # Whether the consumer will ask again after an empty response, so that the node may skip the
     # members that have reported no write (``features/targeted_search.py``).
     may_skip: bool = False
+    # Whether the consumer takes a response without changes and without ``unread`` for the end of
+    # the feed. The node then sends one only if no acknowledged write comes after its position, and
+    # refuses the request if it cannot tell.
+    confirms_end: bool = False
 
     has_large_response = True
 

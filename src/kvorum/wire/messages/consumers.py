@@ -97,6 +97,10 @@ class CandidatesQuery(LongPoll, tag=194):
     # Whether the consumer will ask again after an empty response, so that the node may skip the
     # members that have reported no write (``features/targeted_search.py``).
     may_skip: bool = False
+    # Whether the consumer may take an empty response for the end, so that one owner of each
+    # partition is not enough.
+    confirms_end: bool = False
+    footprint: bytes = b""  # From the consumer's lease (``features/follow/receipt_losses.py``).
 
 
 class CandidatesAnswer(ClientAnswer, tag=195):
@@ -111,6 +115,17 @@ class CandidatesAnswer(ClientAnswer, tag=195):
     in_first_scan: bool  # An owner has not finished its first scan, or still offers its results.
     # Whether the consumer should send its next request to the same node.
     keep_node: bool = False
+    footprint: bytes = b""  # The consumer's new footprint, or empty if it has not changed.
+    loss: str = ""  # Why the consumer's receipts may have been lost, if they may.
+    has_receipts: bool = False  # An owner stores receipts of the consumer.
+
+
+class DiskReport(msgspec.Struct, array_like=True, gc=False):
+    """An owner's description of its disk in ``LocalCandidates``."""
+
+    synced_id: int  # Changes whenever the node may have lost synced writes.
+    unsynced_id: int  # Changes whenever the node may have lost any writes, as in a crash.
+    has_caught_up: bool  # Whether all replicas of the node have caught up.
 
 
 class LocalCandidatesQuery(Message, tag=196):
@@ -124,6 +139,9 @@ class LocalCandidatesQuery(Message, tag=196):
     partitions: list[int]
     limit: int  # The maximum number of keys. 0 requests only the backlog, and is not from a worker.
     caught_up_only: bool  # Refuse the partitions that may lack acknowledged writes.
+    # Whether the response may end a consumer's run. A replica that has merely crashed then counts
+    # as caught up, and the keys of unapplied Raft entries are candidates too.
+    confirms_end: bool = False
 
 
 class LocalCandidates(Message, tag=197):
@@ -138,3 +156,5 @@ class LocalCandidates(Message, tag=197):
     in_first_scan: bool = False  # As in ``CandidatesAnswer``.
     idle_for: int = -1  # As in ``ConsumerEntry``.
     expires_in: int = -1  # Unused, but keeps the positions of later fields.
+    disk: DiskReport | None = None
+    has_receipts: bool = False  # As in ``CandidatesAnswer``.

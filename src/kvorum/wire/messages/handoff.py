@@ -1,4 +1,4 @@
-"""Messages about hints: flow control for hinted handoff, and queries before hints are evicted.
+"""Messages about hints: their announcement, flow control for handoff, and queries before eviction.
 
 They travel between members on control connections. The hinted records themselves are sent as puts,
 in batches.
@@ -22,6 +22,14 @@ class HandoffCredit(Message, tag=61):
 
     entries: int  # The maximum number of records, or 0 to pause the handoff.
     bytes: int  # The maximum total size of the records.
+
+
+class HintNotice(Message, tag=900):
+    """Tells a member for which owners the sender has hints (``protocol/hints/holders.py``)."""
+
+    nonce: bytes  # Identifies the sender's process.
+    version: int  # Counts the changes of ``owners`` in that process.
+    owners: list[int]
 
 
 class CoverageQuery(Message, tag=62):

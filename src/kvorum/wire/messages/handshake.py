@@ -6,6 +6,7 @@ import msgspec
 
 from kvorum.model.quorum import FIRST_RESOLUTIONS
 from kvorum.wire.messages.base import Message
+from kvorum.wire.messages.handoff import HintNotice
 
 # The roles of a connection, one of which is declared in ``Hello``.
 ROLE_CLIENT: Final = "client"  # Requests from a client.
@@ -15,6 +16,9 @@ ROLE_DATA: Final = "data"  # Batches between nodes.
 ROLE_LARGE: Final = "large"
 ROLE_CONTROL: Final = "control"  # Control messages between nodes.
 ROLE_DAMAGED: Final = "damaged"  # A node asks whether it may set its damaged files aside.
+# A node says that it is converting its store, and will then start. The response is a ``Reject``
+# with this code.
+ROLE_CONVERTING: Final = "converting"
 NODE_ROLES: Final = (ROLE_FORWARD, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL)
 
 # In ``Hello.software``, this marks the client of a node's admin port.
@@ -73,8 +77,7 @@ class Hello(Message, tag=1):
     # connections.
     command: str = ""
     any_row: bool = False  # Unused, but keeps the positions of the later fields.
-    # The sender encodes scan results as arrays in both builds. Clients do not set this, and a node
-    # that does not set it is refused.
+    # The sender encodes scan results as arrays. Every node sets this, and clients do not.
     array_scans: bool = False
     # How long a client waits for a response. By setting this, the client also declares that it
     # resends requests that the node sheds, and that it understands ``Contention``.
@@ -84,14 +87,16 @@ class Hello(Message, tag=1):
     # During a rotation, a client with the cluster file proves that it also has the new secret
     # (``model/users.py:proof_of``).
     key_proof: bytes = b""
+    revision: int = 0  # As in ``Welcome``.
+    converted_percent: int = 0  # With ``ROLE_CONVERTING``: the progress of the conversion.
 
 
 class Welcome(Message, tag=2):
     """The response that accepts a ``Hello``."""
 
     version: int  # The protocol version to use on this connection.
-    # Identifies the node's cluster and the regions that were declared lost in it. Clients of
-    # releases without regions receive only the cluster's id.
+    # Identifies the node's cluster and the regions that were declared lost in it. A client whose
+    # ``topology_format`` has no regions receives only the cluster's id.
     cluster_id: bytes
     member: int  # The responding node's member id.
     name: str  # The responding node's name.
@@ -109,38 +114,39 @@ class Welcome(Message, tag=2):
     # The node's monotonic clock in microseconds. Clients use it to state when a put was first sent.
     steady: int = 0
     topology_format: int = 1  # The newest topology format that the node can read.
-    # Only earlier releases read the flags from here to ``handles`` (``wire/capabilities.py``).
-
-    # The node supports ``RangeQuery`` and ``BulkPut``, and ``OP_RANGE`` in batches.
+    # Unused, like the other flags up to ``handles``. They keep the positions of the later fields.
     ranges: bool = False
-    changes: bool = False  # Unused, but keeps the positions of the later fields.
+    changes: bool = False
     # Bit mask of the conflict resolution modes that the node supports.
     resolutions: int = FIRST_RESOLUTIONS
-    waits: bool = False  # The node supports ``WaitQuery``.
-    any_row: bool = False  # Unused, but keeps the positions of the later fields.
-    after: bool = False  # The node supports ``AfterQuery``.
-    dynamodb: bool = False  # The node supports ``DynamoQuery``.
-    reports_lag: bool = False  # The node supports ``LagProbe``.
-    restore: bool = False  # The node supports ``RestoreQuery``.
-    occupancy: bool = False  # The node supports ``OccupancyQuery``.
-    record_pages: bool = False  # The node supports ``RecordPageQuery`` and ``PageCheckQuery``.
+    waits: bool = False
+    any_row: bool = False
+    after: bool = False
+    dynamodb: bool = False
+    reports_lag: bool = False
+    restore: bool = False
+    occupancy: bool = False
+    record_pages: bool = False
     # The control messages that the node handles, from clients or members, as a little-endian
     # bitmap of their tags. A new message type needs no flag of its own.
     handles: bytes = b""
     witnessed: DiskMark | None = None  # The last mark received from the connecting member.
-    # The node enforces the deadlines of puts, and so do all members. Only earlier releases ask.
+    # The node enforces the deadlines of puts, and so do all members.
     put_deadlines: bool = False
     put_deadlines_everywhere: bool = False
     default_r: int = 0  # The read quorum of the default table, which clients never look up.
     compares_checks: bool = False  # Unused, but keeps the positions of the later fields.
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
     put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.
-    layout: str = "ring"  # The ``Layout`` of the node's records, which a new member adopts.
+    # Compatibility with 0.8.0: its new disks adopt this layout. The value is always "table".
+    layout: str = "ring"
     is_blank: bool = False  # The node has a new disk, and may lack tables (``confirmation.py``).
     timed_terms: bool = False  # The node can lead in timed Raft terms (``raft/terms.py``).
     # The node's HTTP API accepts them (``api/rest/event_ids.py``).
     relative_event_ids: bool = False
     offers_partial_reads: bool = False  # The node understands the flag ``FULL_READ`` of a put.
+    revision: int = 0  # The revision of the protocol that the node follows (``capabilities.py``).
+    hints: HintNotice | None = None  # The owners for which the node has hints.
 
 
 class Reject(Message, tag=3):

@@ -76,3 +76,63 @@ class LagReport(Message, tag=65):
     is_new_store: bool  # The process started without data.
     is_complete: bool  # The member has received the data of all partitions that it owns.
     targets: list[TargetProgress]
+
+
+class StandbyProbe(Message, tag=66):
+    """A probe that measures only the lag of atomic tables (``features/atomic/standby_lag.py``)."""
+
+    probe: LagProbe
+    without: tuple[int, ...]  # The unreachable members of the source region, which take no part.
+
+
+class StandbyReport(Message, tag=67):
+    """The response to ``StandbyProbe``."""
+
+    report: LagReport
+    without: tuple[int, ...]
+
+
+class AppliedQuery(Message, tag=78):
+    """Asks another owner how far it has applied some Raft logs (``absent_members.py``)."""
+
+    query_id: int
+    partitions: list[int]
+
+
+class AppliedResponse(Message, tag=79):
+    """The response to ``AppliedQuery``."""
+
+    query_id: int
+    applied: dict[int, tuple[int, int]]  # The index and term of the last applied entry of each log.
+
+
+class CutProbe(Message, tag=68):
+    """Sent to every member by a node that advances the cuts of DynamoDB transactions.
+
+    See ``api/dynamodb/cut_rounds.py``. The member sends ``CutReport`` at once, and again when it
+    has done its share of the round.
+    """
+
+    sent_at: int
+    epoch: int  # A member with another topology ignores the probe.
+    catalog_id: bytes
+    cut: int  # The cut that new transactions join, or 0 if there has been no transaction.
+    removable: int  # Undo values up to this cut are no longer needed.
+    round: int  # Identifies the closing of the earlier cuts, or is 0 if there is nothing to do.
+    without: tuple[int, ...]  # The unreachable members, which take no part in the round.
+    # The process of the receiver whose clock the next two times refer to. None means unknown.
+    nonce: bytes
+    safe_at: int | None  # A failover reverts no transaction that was committed before this time.
+    replicated_at: int | None  # All regions have all earlier writes to atomic tables.
+
+
+class CutReport(Message, tag=69):
+    """The response to ``CutProbe``."""
+
+    probe_sent_at: int
+    epoch: int
+    nonce: bytes
+    reported_at: int
+    fence: int  # The lowest cut that the member accepts in a commit record.
+    used: int  # The highest cut that this process has accepted in a commit record.
+    closed: int  # The value of ``CutProbe.round`` if the member has done its share, or else 0.

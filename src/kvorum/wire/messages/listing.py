@@ -68,6 +68,9 @@ class ScannedRange(msgspec.Struct, array_like=True, gc=False):
     keys: list[KeyPair]  # The keys that have a value, in ring order.
     pending: list[KeyPair]  # The keys that unapplied Raft log entries write.
     damaged: list[bytes]  # The engine keys of the records that cannot be read.
+    # The replica is catching up, and may also lack writes that it had synced.
+    is_incomplete: bool = False
+    hint_holders: tuple[int, ...] = ()  # The members that have announced hints for this owner.
 
 
 class KeyScanQuery(Message, tag=225):
@@ -84,6 +87,8 @@ class KeyScanQuery(Message, tag=225):
     limit: int  # The maximum number of keys in all ranges together.
     epoch: int  # The version (epoch) of the sender's topology.
     skips_sort_keys: bool = False  # As in ``KeysQuery``.
+    # Scan the receiver's hints instead of its records, and return their keys as ``pending``.
+    scans_hints: bool = False
 
 
 class KeyScanResponse(Message, tag=226):

@@ -1,4 +1,7 @@
-"""Messages that copy the stored changes of a Raft log (``features/atomic/history_transfer.py``)."""
+"""Messages that copy the stored changes and the put ids of a Raft log.
+
+See ``history_transfer.py`` and ``put_id_transfer.py`` in ``features/atomic/``.
+"""
 
 import msgspec
 
@@ -47,3 +50,39 @@ class HistoryOfferResponse(Message, tag=393):
 
     query_id: int
     is_needed: bool
+
+
+class SavedIdsQuery(Message, tag=394):
+    """Asks a Raft leader for the next batch of the put ids that it keeps apart from its log."""
+
+    query_id: int
+    partition: int
+    up_to: int  # The sender lacks the ids of the entries up to this index.
+    after: int  # The ``last_index`` of the previous response, or 0.
+
+
+class SavedIdsResponse(Message, tag=395):
+    """The response to ``SavedIdsQuery``."""
+
+    query_id: int
+    # The batch, encoded as in ``features/atomic/raft/saved_put_ids.py``. It is empty if no batch is
+    # left, and None if the query must be repeated later.
+    ids: bytes | None
+    last_index: int  # The highest log index in the batch.
+    has_gap: bool  # If no batch is left: whether the sender may lack some ids itself.
+
+
+class EntryQuery(Message, tag=396):
+    """Asks an owner for a committed entry, from which the response to a retry can be rebuilt."""
+
+    query_id: int
+    partition: int
+    table_id: bytes
+    index: int
+
+
+class EntryResponse(Message, tag=397):
+    """The response to ``EntryQuery``."""
+
+    query_id: int
+    entry: bytes  # Empty if the sender does not have the entry.

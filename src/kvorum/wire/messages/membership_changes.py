@@ -126,3 +126,10 @@ class ForgetResponse(Message, tag=361):
     # Why the member must stay, as a text to show after the sender's name. Empty if it agrees.
     objection: str
     is_overdue: bool  # The sender has considered the member dead for ``forget_after_s``.
+
+
+class Survivors(Message, tag=362):
+    """Names the dead members that may have the only replica of a write (``disk_losses.py``)."""
+
+    # The id of each such member, and the name of the node that has lost data, or another cause.
+    members: list[tuple[int, str]]

@@ -7,6 +7,7 @@ a ``RangeChunkQuery``, and the payload of its response is a ``RangeChunkResponse
 """
 
 import msgspec
+from msgspec.structs import astuple
 
 from kvorum.wire.messages.base import ClientAnswer, ReadRequest
 
@@ -68,6 +69,8 @@ class RangeChunkResponse(msgspec.Struct, array_like=True, gc=False):
     missing: list[int]
     # The sort key and record of each local record whose hash is not in the query.
     rows: list[tuple[bytes, bytes]]
+    # With ``catching_up``: the replica may also lack writes that it had synced.
+    is_incomplete: bool = False
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -83,6 +86,8 @@ def encode_chunk_message(message: RangeChunkQuery | RangeChunkResponse) -> bytes
     """Encode a query or a response for use in a batch."""
     if isinstance(message, RangeChunkQuery) and not message.probe_at:
         return _encode((message.end, message.reverse, message.hashes))  # Omits the default.
+    if isinstance(message, RangeChunkResponse) and not message.is_incomplete:
+        return _encode(astuple(message)[:-1])
     return _encode(message)
 
 

@@ -34,7 +34,7 @@ class RecordPageQuery(ReadRequest, tag=210):
     end: bytes  # The exclusive end of the range.
     with_sort_keys: bool  # Whether records that have a sort key are returned too.
     r: int  # The read quorum for each record, or 0 for the table's setting.
-    # If not 0, the node may end the page at this ``RecordPageAnswer.fill``. Older nodes ignore it.
+    # If not 0, the node may end the page at this ``RecordPageAnswer.fill``.
     wanted_fill: int = 0
 
     has_large_response = True

@@ -30,7 +30,7 @@ class ReplicaReadResponse(Message, tag=311):
     # The results of as many reads as fit: a value, which is empty for a missing key, or an encoded
     # ``LeaderScanResult``. None means that the leader must serve the read.
     results: list[bytes | None]
-    is_unproven: bool = False  # Unused, but older nodes still send a value in this position.
+    is_unproven: bool = False  # Unused, but keeps the positions of later fields.
 
 
 class LogSurveyQuery(Message, tag=312):

@@ -58,6 +58,9 @@ class AsideDiscard(ChangeRequest, tag=92):
     request: int
     # The key and digest of each record to delete. A record whose digest has changed is not deleted.
     copies: list[tuple[bytes, bytes]]
+    # Whether a partition's only owner may report the keys that it has lost as missing, once it has
+    # no records set aside (``protocol/replicas/lost_leaves.py``).
+    accepts_loss: bool = False
 
     is_repeatable = True
 

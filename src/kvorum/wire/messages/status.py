@@ -99,6 +99,11 @@ class RegionStatus(msgspec.Struct, array_like=True, gc=False):
     incoming_lag: int = LAG_UNKNOWN
     # The value that ``incoming_lag`` had when the other region last sent a report.
     last_incoming_lag: int = LAG_UNKNOWN
+    # The lag of atomic and DynamoDB tables, if one of the two regions is the primary region. Unlike
+    # the others, it does not grow while a single node of the primary region is down.
+    atomic_lag: int = LAG_UNKNOWN
+    # In a secondary region, the value that ``atomic_lag`` had at the last contact.
+    last_atomic_lag: int = LAG_UNKNOWN
 
 
 class NodeLoad(msgspec.Struct, frozen=True, array_like=True):
@@ -302,14 +307,19 @@ class StatusAnswer(ClientAnswer, tag=30):
     # The node's restrictions in the partitions that it owns.
     restrictions: list[Restriction] | None = None
     disk_shared_with: list[str] = []  # The other nodes on this node's file system.
-    # The layout that the records have or are being converted to: "table", "ring", or "undecided" on
-    # a new disk. It is empty on a volatile node.
+    # Compatibility with 0.8.0: its nodes can report the layouts "ring" and "undecided", and the
+    # progress of a conversion. Later nodes report "table", or nothing if they are volatile.
     layout: str = ""
-    converted_percent: int = -1  # The progress of a conversion, or -1 if there is none.
-    conversion_obstacle: str = ""  # Why the conversion is paused.
+    converted_percent: int = -1
+    # Why the node still has LMDB, which its user has not chosen, and what it needs for RocksDB.
+    conversion_obstacle: str = ""
     # The unreachable members without which this node cannot finish catching up.
     catch_up_awaits: list[str] = []
     # The node is catching up only because it has crashed, so it still counts for atomic tables.
     has_synced_writes: bool = False
-    timed_terms: bool = False  # A Raft log has timed terms, which 0.6.0 cannot serve streams from.
+    timed_terms: bool = False  # Unused, but keeps the positions of the later fields.
     admin_address: str = ""  # Where the admin port listens, or empty if it is off.
+    # The members that are down because they are converting their stores, with the percent done.
+    converting: dict[str, int] = {}
+    # In a cluster that has run 0.8.0: what would not work after a return to that release.
+    rollback_limits: list[str] = []

@@ -75,14 +75,16 @@ def _items(c):
 
 @step(VALUES, weight=3)
 def write_many(c):
-    is_blind = c.branch("blind", (False, True))
+    form = c.branch("form", ("set_many", "put_many", "blind"))
+    is_blind = form == "blind"
     items, (ttl_us, options), pairs = _items(c), keys.value_options(c), []
     context = {"context": ()} if is_blind and not c.is_atomic else {}
     for caller, call in items:
         number = c.program.new_number()
         caller.record.write(call, number, c.table.expiry(call, ttl_us), **context)
-        pairs.append((_named(c, caller.key), caller.value_of(number, options)))
-    function = c.open().put_many if is_blind else c.open().set_many
+        pair = _named(c, caller.key), caller.value_of(number, options)
+        pairs.append((*pair, None) if is_blind else pair)
+    function = c.open().set_many if form == "set_many" else c.open().put_many
     _raise_first(_run_many(c, items, function, pairs, (LONG_KEY, pairs[0][1]), **options))
 
 

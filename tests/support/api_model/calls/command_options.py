@@ -46,8 +46,8 @@ def use_key_commands(c):
     expect("keys", run("keys"), (0, "k\n"))
     expect("range", run("range", "k"), (0, "s\t1\ns\t2\n"))
     expect("delete", run("delete", *as_hex)[0], 0)
-    for command in ("get", "touch", "delete"):
-        expect(f"{command} of a deleted key", run(command, *record)[0], NOT_FOUND)
+    for command, *options in (["get"], ["touch", "--ttl", "forever"], ["delete"]):
+        expect(f"{command} of a deleted key", run(command, *record, *options)[0], NOT_FOUND)
     _delete_several_keys(table, run)
 
 
@@ -100,6 +100,11 @@ def import_foreign_files(c):
     if "--expires-at" in options:
         error = abs(table.get("k").expires_at - FAR_FUTURE).total_seconds()
         expect("the expiry time and the expired rows", (error < 1, report["expired"]), (True, 1))
+    page = b'{"Items": [{"id": {"S": "page"}}], "Count": 1, "NextToken": "more"}'
+    files[0].write_bytes(page)
+    partial = "import", str(files[0]), "--key", "id"
+    codes = [_runner(c, table)(*partial, *choice)[0] for choice in ((), ("--incomplete",))]
+    expect("import of a scan without its last page", codes, [REFUSED, 0])
 
 
 @undisturbed_step(("lww",))
@@ -121,9 +126,10 @@ UNDOS = (
     ("--dry-run", (1, 1, 1, 2)),
     ("--yes --key a", (0, 0, 1, 2)),
     ("--yes --key 61 --sort-key 73 --hex-key", (1, 0, 1, 2)),
-    ("--yes --prefix ab --prefix b", (1, 1, 0, 2)),
+    ("--yes", (1, 1, 1, 2)),
+    ("--yes --prefix ab --prefix b --skip-conflicts", (1, 1, 0, 2)),
     ("--yes --overwrite", (0, 0, 0, 0)),
-    ("--yes --ignore-expiry", (0, 0, 0, 2)),
+    ("--yes --ignore-expiry --skip-conflicts", (0, 0, 0, 2)),
 )
 
 
@@ -146,11 +152,14 @@ def undo_some_keys(c):
         c.program.sleep(2 * UNDO_MARGIN_US)
         write(RECORDS[-1:], 2)
         for table, (options, values) in zip(tables, UNDOS, strict=True):
-            _, out = _runner(c, table)("undo", str(folder), *period, *options.split(), "--json")
+            code, out = _runner(c, table)("undo", str(folder), *period, *options.split(), "--json")
             expected = dict(zip(RECORDS, values, strict=True))
             if "--ignore-expiry" in options:
                 expected["expired", ""] = 0
             expect(f"undo {options}", contents_of(table), expected)
-            expect("dry_run", json.loads(out.splitlines()[-1])["dry_run"], options == "--dry-run")
+            expect(f"exit code of undo {options}", code, REFUSED if options == "--yes" else 0)
+            if not code:
+                is_dry_run = json.loads(out.splitlines()[-1])["dry_run"]
+                expect("dry_run", is_dry_run, options == "--dry-run")
 
     under_backup(c, write_and_undo)

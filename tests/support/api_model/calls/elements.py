@@ -6,7 +6,7 @@ from functools import partial
 import kvorum
 from tests.support.api_model.caller import FIELD_PREFIX
 from tests.support.api_model.calls import CRDTS, ELEMENTS, step
-from tests.support.api_model.calls.keys import afterwards, last_write
+from tests.support.api_model.calls.keys import afterwards, last_write, touching
 from tests.support.api_model.model.history import SECOND, Call, Mismatch
 from tests.support.api_model.model.records import NAMES
 from tests.support.api_model.options import write_options
@@ -103,10 +103,9 @@ def remove_with_quorum(c):
 
 @step(ELEMENTS)
 def touch_elements(c):
-    ttl_us, lifetime = c.lifetime()
-
-    function = partial(c.open().touch, c.key[0], **lifetime, **c.where)
-    _run_change(c, {}, (), function, ttl_us, write_options(c), is_touch=True)
+    with touching(c) as (ttl_us, lifetime):
+        function = partial(c.open().touch, c.key[0], **lifetime, **c.where)
+        _run_change(c, {}, (), function, ttl_us, write_options(c), is_touch=True)
 
 
 @step(("set",), weight=4)
@@ -128,15 +127,26 @@ def like_a_set(c):
     elif action == 2:
         _run_change(c, {}, [name], lambda: tags.discard(element))
     else:
-        # The object reads its contents once, and answers further questions from its cache.
-        call, size = c.read(len, tags)
-        c.record.check(call, contents := c.contents(list(tags)))
-        is_member = (tuple(element) if isinstance(element, list) else element) in tags
-        if size != len(contents) or is_member != (name in contents):
-            raise Mismatch(f"wrong element: len() and `in` contradict {contents}")
+        # Each operation is a read of its own.
+        c.record.check_size(*c.read(len, tags))
+        call, elements = c.read(list, tags)
+        c.record.check(call, c.contents(elements))
+        member = tuple(element) if isinstance(element, list) else element
+        if action == 4:
+            call, is_member = c.read(tags.__contains__, member)
+        else:
+            call, is_member = c.read(lambda: not tags.isdisjoint([member]))
+        c.record.check_element(call, name, [name] if is_member else [])
         if action == 4 and is_member:
-            member = next(one for one in tags if c.encoding.number_of(one) == name)
-            _run_change(c, {}, [name], lambda: tags.remove(member))
+            _run_change(c, {}, [name], partial(_remove, tags.remove, tags.discard, member))
+
+
+def _remove(if_present, in_any_case, element):
+    """Remove an element, also if it has disappeared since the last read."""
+    try:
+        if_present(element)
+    except KeyError:
+        in_any_case(element)
 
 
 @step(("map",), weight=4)
@@ -154,12 +164,15 @@ def like_a_map(c):
     elif action == 2:
         _run_change(c, {}, [name], lambda: cart.__delitem__(field))
     else:
-        call, size = c.read(len, cart)
-        c.record.check(call, contents := c.contents({one: cart[one] for one in cart}))
-        if size != len(contents) or (field in cart) != (name in contents):
-            raise Mismatch(f"wrong element: len() and `in` contradict {contents}")
-        if action == 4 and name in contents:
-            _run_change(c, {}, [name], lambda: cart.pop(field))
+        count = len if action == 4 else lambda cart: sum(1 for _ in cart.values())
+        c.record.check_size(*c.read(count, cart))
+        call, copy = c.read(dict, cart if action == 4 else cart.items())
+        c.record.check(call, c.contents(copy))
+        call, value = c.read(cart.get, field, ...)
+        values = [] if value is ... else list(c.contents({field: value}).values())
+        c.record.check_element(call, name, values)
+        if action == 4 and values:
+            _run_change(c, {}, [name], partial(_remove, cart.pop, cart.__delitem__, field))
 
 
 @step(CRDTS, weight=0.7)

@@ -1,5 +1,6 @@
 """Reads and writes of single values."""
 
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import reduce
 
@@ -117,11 +118,14 @@ def set_value(c):
 
 @step(VALUES, weight=2)
 def put(c):
-    """A put without a context, which replaces nothing in a table with siblings."""
+    """A put that omits the context, or a blind one, which replaces no siblings."""
+    is_blind = c.branch("blind", (False, True))
     call, number, (ttl_us, options) = c.begin(), c.program.new_number(), value_options(c)
-    blind = {} if c.is_atomic else {"context": ()}
+    blind = {"context": ()} if is_blind and not c.is_atomic else {}
     c.record.write(call, number, c.table.expiry(call, ttl_us), **blind)
-    c.run(call, c.open().put, c.key[0], c.value_of(number, options), **options, **c.where)
+    value = c.value_of(number, options)
+    context = {"context": None} if is_blind else {}
+    c.run(call, c.open().put, c.key[0], value, **context, **options, **c.where)
 
 
 @step(VALUES, weight=2)
@@ -201,6 +205,25 @@ def _touch_atomic(c, call, ttl_us, condition=lambda value: True, **options):
     c.record.verify()
 
 
+@contextmanager
+def touching(c):
+    """Choose the lifetime of a touch, and check that it is refused exactly if it has none."""
+    ttl_us, options = c.lifetime()
+    if not ttl_us and c.choose("forever", (False, True)):
+        ttl_us, options = NEVER, {"ttl_seconds": kvorum.FOREVER}
+    period, refusal = Call(c.now), None
+    try:
+        yield ttl_us, options
+    except kvorum.BadRequest as error:
+        refusal = error
+    c.end(period, None)
+    lifetimes = {ttl_us} if ttl_us else c.table.default_ttls(period)
+    if refusal is not None and 0 not in lifetimes:
+        raise refusal
+    if refusal is None and lifetimes == {0}:
+        raise Mismatch("not refused: neither a touch nor its table has a time to live")
+
+
 @step(VALUES)
 def touch(c):
     before = c.branch("before", ("any", "expiring", "missing"), 0.6)
@@ -208,9 +231,11 @@ def touch(c):
         write_value(afterwards(c), HOUR * SECOND, ttl_seconds=HOUR)
     elif before == "missing":
         delete_record(afterwards(c))
-    call, (ttl_us, options) = c.begin(), c.lifetime()
-    if c.is_atomic:
-        return _touch_atomic(c, call, ttl_us, **options)
+    with touching(c) as (ttl_us, options):
+        (_touch_atomic if c.is_atomic else _touch)(c, c.begin(), ttl_us, **options)
+
+
+def _touch(c, call, ttl_us, **options):
     finish = c.record.touch(call, c.table.expiry(call, ttl_us))
     try:
         stored = c.run(call, c.open().touch, c.key[0], **options, **write_options(c), **c.where)
@@ -270,24 +295,26 @@ def _bounds(c, amount):
 
 @step(VALUES, weight=4)
 def update(c):
-    keeps_ttl = c.branch("keeps its lifetime", (False, True), 0.4)
+    keeps_ttl = c.branch("keeps its lifetime", (None, True, False), 0.4)
+    if c.choose("expiring", (False, True), 0.8):
+        write_value(afterwards(c), HOUR * SECOND, ttl_seconds=HOUR)
     deletes = c.choose("deletes", (False, False, False, False, False, True), 0.4)
     call, (ttl_us, options) = c.begin(), value_options(c, has_retry=False)
     if "w" in options:
         options["r"] = options["w"]
-    if keeps_ttl:
-        options["keep_ttl"] = True
+    if keeps_ttl is not None:
+        options["keep_ttl"] = keeps_ttl
     model = _AtomicUpdate if c.is_atomic else _Update
     attempts = model(c, call, ttl_us, keeps_ttl)
 
     def merge(values):
         number = attempts.merge(c.numbers(values), deletes)
-        return None if number is None else c.value_of(number, options)
+        return kvorum.DELETE if number is None else c.value_of(number, options)
 
     try:
         stored = c.run(call, c.open().update, c.key[0], merge, **options, **c.where)
     except kvorum.Conflict:
-        if not c.is_atomic:
+        if c.table.resolution == "siblings":
             raise
         return
     if c.is_atomic:
@@ -296,12 +323,13 @@ def update(c):
         raise Mismatch(f"wrong value: update() has returned {stored.value!r}")
 
 
-@step(("atomic",), weight=0.5)
+@step(("atomic", "lww"), weight=0.5)
 def update_against_a_rival(c):
     """Let another write come first in the first attempts of an update."""
     limit, rivals = c.choose("attempts and rivals", ((1, 0), (1, 1), (2, 1), (2, 2), (None, 6)))
     call, merges, reads = c.begin(), [], []
-    attempts, options = _AtomicUpdate(c, call, 0, False), {"attempts": limit} if limit else {}
+    attempts = (_AtomicUpdate if c.is_atomic else _Update)(c, call, 0, None)
+    options = {"attempts": limit} if limit else {}
 
     def merge(values):
         reads.append(c.numbers(values))
@@ -319,9 +347,11 @@ def update_against_a_rival(c):
     else:
         # A key that was read as missing can be missing again, if another step deletes the rival's
         # value. The search for an order of the calls judges that case.
-        if len(merges) <= rivals and reads[-1]:
+        is_exclusive = c.is_atomic or (call.is_healthy and c.table.has_quorum)
+        if len(merges) <= rivals and reads[-1] and is_exclusive:
             raise Mismatch("not refused: update() has overwritten a write that it had not read")
-        c.record.verify()
+        if c.is_atomic:
+            c.record.verify()
     if limit and len(merges) > limit:
         raise Mismatch(f"not refused: update(attempts={limit}) has merged {len(merges)} times")
 
@@ -347,8 +377,8 @@ class _AtomicUpdate:
             return None
         if self._results[state.value] is None:
             return State()
-        old = state.expiry if self._keeps_ttl and state.value is not None else None
-        expiry = self._c.table.kept_expiry(self._call, old, self._ttl_us)
+        old = None if state.value is None else state.expiry
+        expiry = self._c.table.expiry_after_update(self._call, old, self._ttl_us, self._keeps_ttl)
         return State(self._results[state.value], expiry)
 
 
@@ -361,17 +391,18 @@ class _Update:
 
     def merge(self, values, deletes):
         c, read = self._c, Call(self._call.began)
-        if self.results:
+        if self.results and not c.record.register.is_lww:
             raise Mismatch("applied twice: update() has merged again, although nothing conflicts")
+        c.record.withdraw(self._call)
         c.end(read, None)
         c.record.check(read, values)
         olds = [one.expiry for one in c.record.register.candidates(read) if one.value in values]
 
         def expiry():
             old = reduce(Expiry.either, (old() for old in olds)) if olds else None
-            return c.table.kept_expiry(self._call, old if self._keeps_ttl else None, self._ttl_us)
+            return c.table.expiry_after_update(self._call, old, self._ttl_us, self._keeps_ttl)
 
-        self.results.append(None if deletes else c.program.new_number())
+        self.results = [None if deletes else c.program.new_number()]
         c.record.write(self._call, self.results[0], expiry, values, may_move=True)
         return self.results[0]
 

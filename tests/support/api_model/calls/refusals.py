@@ -20,7 +20,9 @@ def _reads(c):
         "items": lambda **options: list(table.items(**options)),
         "records": lambda **options: list(table.records(**options)),
         "range": lambda **options: list(table.range(key, **options)),
-        "update": lambda **options: table.update(key, lambda values: None, **options, **c.where),
+        "update": lambda **options: table.update(
+            key, lambda _: kvorum.DELETE, **options, **c.where
+        ),
     }
 
 
@@ -30,7 +32,7 @@ def _writes(c):
         "set": lambda **options: table.set(key, value, **options, **c.where),
         "put": lambda **options: table.put(key, value, **options, **c.where),
         "update": lambda **options: table.update(key, lambda _: value, **options, **c.where),
-        "touch": lambda **options: table.touch(key, **options, **c.where),
+        "touch": lambda **options: table.touch(key, **{"ttl_seconds": 60} | options, **c.where),
         "set_many": lambda **options: table.set_many([(c.key, value)], **options),
         "put_many": lambda **options: table.put_many([(c.key, value)], **options),
         "delete": lambda **options: table.delete(key, **options, **c.where),
@@ -59,6 +61,12 @@ def write_with_bad_option(c):
     if "ttl_seconds" in options:
         del calls["delete"], calls["delete_many"]
     _expect_refusal(c, calls, options)
+
+
+@step(VALUES, weight=0.1)
+def update_without_a_result(c):
+    with c.expecting(kvorum.BadRequest, "an update whose function returns None"):
+        c.open().update(c.key[0], lambda values: None, **c.where)
 
 
 @step(NATIVE, weight=0.1)

@@ -23,6 +23,13 @@ def _durability(c, table):
     expect("a write is on all its disks", stored.on_disk >= stored.w, True)
 
 
+def _sloppy_reads(c, table):
+    table.set("a", 1)
+    expect("a sloppy read while all owners respond", table.get("a").value, 1)
+    with c.expecting(kvorum.BadRequest, "an atomic table with sloppy reads"):
+        c.client.create_table(new_name(c), resolution="atomic", sloppy_reads=True)
+
+
 def _ttl_seconds(c, table):
     began = c.now
     table.set("a", 1)
@@ -32,16 +39,16 @@ def _ttl_seconds(c, table):
 
 def _max_siblings(c, table):
     table.put("a", 1)
-    table.put("a", 2)
+    table.put("a", 2, context=None)
     with c.expecting(kvorum.TooManySiblings, "a third sibling"):
-        table.put("a", 3)
+        table.put("a", 3, context=None)
     expect("the siblings", sorted(table.get("a").values), [1, 2])
 
 
 def _max_record_bytes(c, table):
     table.put("a", "x" * 600)
     with c.expecting(kvorum.TooLarge, "a sibling beyond max_record_bytes"):
-        table.put("a", "y" * 600)
+        table.put("a", "y" * 600, context=None)
 
 
 def _limits(c, table):
@@ -58,6 +65,7 @@ def _settings(n):
         ("durability", "all", _durability),
         # ``options.py`` judges its effect, which shows only during faults.
         ("sloppy", False, None),
+        ("sloppy_reads", True, _sloppy_reads),
         ("ttl_seconds", HOUR.seconds, _ttl_seconds),
         ("max_siblings", 2, _max_siblings),
         ("max_record_bytes", 1024, _max_record_bytes),

@@ -14,6 +14,8 @@ def settings_of(table):
     if table.resolution != "atomic":
         settings |= {"r": plan.r, "w": plan.w, "sloppy": plan.sloppy}
         settings["durability"] = plan.durability.name.lower()
+    if plan.sloppy_reads:
+        settings["sloppy_reads"] = True
     if plan.ttl_seconds:
         settings["ttl_seconds"] = plan.ttl_seconds
     return settings

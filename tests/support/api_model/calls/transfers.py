@@ -138,6 +138,7 @@ def under_backup(c, function):
     program, stopping = c.program, []
     folder = program.folder / f"backup{program.new_number()}"
     folder.mkdir()
+    program.parts["continuous backup"] = True
     now = partial(wall_clock, c)
     service = ContinuousBackup(program.new_client(), folder, now=now, intervals=INTERVALS)
 

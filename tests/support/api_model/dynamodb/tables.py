@@ -77,6 +77,10 @@ def _draw_other_settings(s):
     if s.deal("encrypts", False, True, True):
         key = f"{KEY_ARN}{s.program.new_number()}"
         encryption = {"Enabled": True, "SSEType": "KMS", "KMSMasterKeyId": key}
+        if not s.program.plan.config.disk_encryption:
+            update = {"TableName": s.plain_table().name, "SSESpecification": encryption}
+            s.expect("UpdateTable", update, REFUSED)
+            encryption = {"Enabled": False}
     return {
         "SSESpecification": encryption,
         "TableClass": s.deal("class", None, "STANDARD", "STANDARD_INFREQUENT_ACCESS"),
@@ -179,6 +183,31 @@ def use_unsupported_parameters(s):
     update = {"TableName": s.plain_table().name, "DeletionProtectionEnabled": False}
     for name in ("ReplicaUpdates", "GlobalTableWitnessUpdates"):
         s.expect("UpdateTable", update | {name: region}, REFUSED)
+
+
+@exercise(rounds=1)
+def set_point_in_time_recovery(s):
+    """Recovery is never reported as enabled in a cluster that has had no continuous backup."""
+    name = {"TableName": s.plain_table().name}
+    disabled = {
+        "ContinuousBackupsDescription": {
+            "ContinuousBackupsStatus": "ENABLED",
+            "PointInTimeRecoveryDescription": {"PointInTimeRecoveryStatus": "DISABLED"},
+        }
+    }
+
+    def request(enabled, days=None):
+        wanted = {"PointInTimeRecoveryEnabled": enabled, "RecoveryPeriodInDays": days}
+        return name | {"PointInTimeRecoverySpecification": wanted}
+
+    s.expect("UpdateContinuousBackups", request(True, 36), REFUSED)
+    response = s.send("UpdateContinuousBackups", request(True, 7))
+    described = s.call("DescribeContinuousBackups", **name)
+    if not s.program.parts.get("continuous backup"):
+        check("enabling recovery", response, {"Error": "ContinuousBackupsUnavailableException"})
+        check("the description of recovery", described, disabled)
+    s.expect("UpdateContinuousBackups", request(False), disabled)
+    s.expect("DescribeContinuousBackups", name, disabled)
 
 
 @exercise(rounds=6)

@@ -108,6 +108,8 @@ def _as_text(context):
 
 
 def _seconds(lifetime):
+    if lifetime is kvorum.FOREVER:
+        return "forever"
     return round(lifetime.total_seconds()) if isinstance(lifetime, timedelta) else lifetime
 
 
@@ -267,7 +269,9 @@ class _Table(_Fallback):
 
     @or_python
     def put(self, key, value, sort_key="", **options):
-        request = self._put_request((key, sort_key), value, False, **options)
+        # None leaves it to the interface's default.
+        replace = False if options.get("context", "omitted") is None else None
+        request = self._put_request((key, sort_key), value, replace, **options)
         return self._write(self.interface.put, *request)
 
     @or_python

@@ -26,7 +26,7 @@ FLAGS = {
     "start": "--from",
     "end": "--to",
 }
-NEGATIONS = {"sloppy": "--strict", "retry": "--no-retry"}
+NEGATIONS = {"sloppy": "--strict", "sloppy_reads": "--strict-reads", "retry": "--no-retry"}
 # The functions that ``kvorum trigger --call`` imports from this module.
 HANDLERS = SimpleNamespace()
 
@@ -84,7 +84,9 @@ class CommandLine(Interface):
         """Return the JSON documents of a command's output, and whether it found its key."""
         words = [*command.split(), "--json", *_flags(options), *["--"] * bool(arguments)]
         result = self._run_command(*words, *arguments)
-        if result.code not in (0, NOT_FOUND) or "no table" in result.err:
+        # A retry that skips superseded letters fails, but still reports how many it has queued.
+        is_partial = command == "dead-letters retry" and '"superseded"' in result.out
+        if (result.code not in (0, NOT_FOUND) and not is_partial) or "no table" in result.err:
             raise _error_of(result)(f"kvorum {words} {arguments}: {result.err}")
         return [json.loads(line) for line in result.out.splitlines()], result.code == 0
 
@@ -122,7 +124,7 @@ class CommandLine(Interface):
         self._files += 1
         file = self._folder / f"value{self._files}"
         file.write_bytes(data)
-        is_blind = not (replace or options.get("context") or options.get("if_absent"))
+        is_blind = replace is False
         options |= {"file": file, "content_type": content_type or None, "blind": is_blind}
         return self._write("put", place, **options)
 
@@ -163,9 +165,7 @@ class CommandLine(Interface):
         rows, _ = self.run("keys", table=table, prefix=prefix, **options)
         return [bytes_of(row["key"]) for row in rows]
 
-    def range(self, table, key, sloppy=None, **options):
-        if sloppy is not None:
-            raise Unsupported
+    def range(self, table, key, **options):
         rows, _ = self.run("range", key, table=table, **options)
         places = [Place(table, key, row.get("sort_key", "")) for row in rows]
         return [(place.sort_key, self.get(place, None, r=options.get("r"))) for place in places]

@@ -191,19 +191,22 @@ class Http(Interface):
         context, acks, w = (
             response.getheader(f"X-Kvorum-{one}") for one in ("Context", "Acks", "W")
         )
-        return stored_of(context, _acks_of(acks), int(w))
+        return stored_of(context, _acks_of(acks), int(w), data or None)
 
     def put(self, place, data, content_type, replace, if_absent=False, **options):
         headers = {"Content-Type": content_type} if content_type else {}
         if if_absent:
             headers["If-None-Match"] = "*"
-        return self._write("PUT", place, data, headers, replace=replace or None, **options)
+        return self._write("PUT", place, data, headers, replace=replace, **options)
 
     def delete(self, place, **options):
         return self._write("DELETE", place, **options)
 
     def touch(self, place, **options):
         return self._write("PATCH", place, **options)
+
+    def add_to_number(self, place, number, ttl_seconds=None, **bounds):
+        return self._write("POST", place, {"add": number} | bounds, ttl_seconds=ttl_seconds)
 
     def add_to_counter(self, place, amount):
         return self._write("POST", place, {"add": amount})
@@ -326,13 +329,14 @@ class BatchHttp(Http):
     def _feed_position(self, event_id):
         return {}, {"lastEventId": event_id}
 
-    def _operation(self, op, place, data=None, content_type="", replace=False, **options):
+    def _operation(self, op, place, data=None, content_type="", replace=None, **options):
         if options.pop("if_absent", False) or (op == "get" and data):
             raise Unsupported  # A batch has neither ``If-None-Match`` nor ``X-Kvorum-After``.
         options.pop("retry", None)
         if op == "put":
             value = {"base64": base64.b64encode(data).decode()}
-            options |= {"value": value, "content_type": content_type, "replace": replace}
+            options |= {"value": value, "content_type": content_type}
+            options |= {} if replace is None else {"replace": replace}
         if op != "get":
             options["put_id"] = _new_put_id()
         return {"op": op, "key": place.key, "sort_key": place.sort_key} | options

@@ -41,6 +41,14 @@ class ValueRecord:
             if value is not None and touch.may_see(call):
                 self._copy(write, touch, new_expiry)
 
+    def withdraw(self, call):
+        """Forget what a call has written so far, because that attempt was refused."""
+
+        def is_withdrawn(write):
+            return write is not None and (write.call is call or is_withdrawn(write.original))
+
+        self.register.writes[:] = [one for one in self.register.writes if not is_withdrawn(one)]
+
     def delete(self, call, context=CURRENT):
         self.register.writes.append(Write(call, None, context))
 
@@ -180,6 +188,19 @@ class ElementRecord:
             if read.is_healthy:
                 # The read has shown which of the possible lifetimes the key has.
                 self._expiry = Expiry(expires_at, min(expires_at + PRECISION_US, NEVER))
+
+    def check_element(self, read, name, values):
+        """Check a read of one element or field. ``values`` is empty if it was missing."""
+        self._expire(read.ended)
+        if error := self._registers[name].error(read, values):
+            raise Mismatch(f"wrong element: {values} was read for {name}, but {error}")
+
+    def check_size(self, read, size):
+        self._expire(read.ended)
+        if not size:
+            self.check(read, self.empty)
+        elif size > sum(bool(one.candidates(read)) for one in self._registers.values()):
+            raise Mismatch(f"wrong element: len() is {size}, but fewer elements can exist")
 
     def may_have_contents(self, read):
         self._expire(read.ended)

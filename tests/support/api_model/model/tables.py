@@ -55,7 +55,7 @@ class TableModel:
 
     def expiry(self, call, ttl_us):
         """Return a function for the expiry of a value that is written with this time to live."""
-        self.may_have_lifetimes |= ttl_us > 0
+        self.may_have_lifetimes |= 0 < ttl_us < NEVER
 
         @cache
         def bounds(ended):
@@ -63,9 +63,12 @@ class TableModel:
 
         return lambda: bounds(call.ended if call.ended < NEVER else -len(self._default_ttl.writes))
 
-    def kept_expiry(self, call, old, ttl_us):
-        """Return the expiry after ``update(keep_ttl=True)``. ``old`` is None without a value."""
-        return self.expiry(call, ttl_us)() if old is None else old
+    def expiry_after_update(self, call, old, ttl_us, keep_ttl):
+        """``old`` is None without a value. By default, an update follows the rule of ``add``."""
+        requested = self.expiry(call, ttl_us)
+        if old is None or keep_ttl is False:
+            return requested()
+        return old if keep_ttl else self.expiry_after_add(call, old, ttl_us)
 
     def expiry_after_add(self, call, old, ttl_us):
         """An ``add`` keeps the number's expiry, unless it or the table has a time to live."""

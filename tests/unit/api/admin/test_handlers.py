@@ -11,6 +11,7 @@ import pytest
 from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.schemas import BODY_BYTES_MAX, answer_problem, decoded, problem_of
 from kvorum.api.admin.server import AdminPort
+from kvorum.client.arguments import CURRENT_VALUES
 from kvorum.client.results import Ack, Found, Stored
 from kvorum.errors import BadRequest, InUse, NoNodeReachable, OutcomeUnknown, QuorumNotMet, Refused
 from kvorum.model.cluster.topology import make_topology
@@ -35,7 +36,7 @@ class FakeTable:
         self.sibling = sibling
         self.puts: list[tuple[bytes, bytes, dict[str, Any]]] = []
 
-    async def get(self, key: bytes, *, sort_key: bytes) -> Found:
+    async def get(self, key: bytes, *, sort_key: bytes, sloppy: bool) -> Found:
         if key == b"lost":
             raise QuorumNotMet("1 of 2 owners is there")
         actor = make_actor(b"store 01", 1)
@@ -235,7 +236,7 @@ def test_write_accepts_a_missing_context_but_rejects_an_empty_one() -> None:
     unset = json.dumps({name: PUT[name] for name in PUT if name != "context"}).encode()
     send_request("/api/key", table=table, method="POST", headers=JSON, body=unset)
     ((_, _, options),) = table.puts
-    assert options["context"] is None
+    assert options["context"] is CURRENT_VALUES
 
 
 @pytest.mark.parametrize("headers", [JSON, {**JSON, "content-length": str(BODY_BYTES_MAX + 1)}])

@@ -73,7 +73,7 @@ def test_invalid_request_gets_an_explanatory_error(
             send_request(node, "POST", "host.docker.internal:8000"),
             400,
             "host.docker.internal:8000",
-            "localhost",
+            "http_hosts",
             "IP address",
         ),
     ):

@@ -85,7 +85,9 @@ def test_node_without_the_user_list_responds_with_503_on_both_apis(node: SecureN
     node.driver.accepted.access = access
     node.open_port()
     assert node.signed("ann.1", "ListTables", {}).status == 503
-    assert node.signed("ann.1", "ListTables", {}, key="wrong").status == 400
+    # A signature does not show the salt, so the node cannot tell a wrong key from a new one.
+    assert node.signed("ann.1", "ListTables", {}, key="wrong").status == 503
+    assert node.signed("AKIAEXAMPLE.1", "ListTables", {}, key="wrong").status == 400
     header = b"Basic " + b64encode(f"ann.1:{key_of(SECRET, 'ann', 1)}".encode())
     with pytest.raises(HttpProblem) as refused:
         admit(access, Mock(), {b"authorization": header}, NO_RIGHT)

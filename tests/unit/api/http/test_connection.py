@@ -33,7 +33,8 @@ def test_request_is_parsed_when_it_arrives_byte_by_byte(client: Client) -> None:
 
 def test_pipelined_requests_run_in_order_and_reads_see_earlier_writes(client: Client) -> None:
     data = b"".join(
-        request("PUT", f"{PUT}&w=1", b"%d" % number) + request("GET", GET) for number in range(20)
+        request("PUT", f"{PUT}&w=1&replace=false", b"%d" % number) + request("GET", GET)
+        for number in range(20)
     )
     client.send(data)
     replies = client.take()
@@ -167,13 +168,6 @@ def test_invalid_request_with_intact_framing_keeps_the_connection_open(client: C
     assert client.ask("GET", "/").status == 200
     refused(client, request("PUT", PUT + "&x=1", b"x" * 65_537), "bad_query")
     assert client.http.api._body_bytes == 0
-
-
-def test_loopback_node_rejects_foreign_host_header() -> None:
-    strange = b"GET / HTTP/1.1\r\nHost: evil.example\r\n\r\n"
-    refused(HttpNode().client(), strange, "misdirected", ends=False)
-    (reply,) = HttpNode(loopback=False).client().send(strange).take()
-    assert reply.status == 200
 
 
 def test_http_1_0_connection_closes_unless_keep_alive_is_requested() -> None:

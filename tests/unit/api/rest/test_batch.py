@@ -67,7 +67,7 @@ def test_batch_returns_and_accepts_causal_contexts(client: Client) -> None:
     batch(client, put("a", "2", context=first["context"]))
     (fetched,) = batch(client, get("a"))
     assert fetched["value"] == {"text": "2"}
-    batch(client, put("a", "3"))
+    batch(client, put("a", "3", replace=False))
     (fetched,) = batch(client, get("a"))
     assert (fetched["status"], len(fetched["siblings"])) == (300, 2)
     (deleted,) = batch(client, {"op": "delete", "key": "a", "durability": "none"})
@@ -81,7 +81,7 @@ def test_batch_put_with_replace_overwrites_existing_value(client: Client) -> Non
     for _ in range(2):
         (stored,) = batch(client, put("a", "1", replace=True))
         assert "sibling_count" not in stored
-    (sibling_put,) = batch(client, put("a", "2"))
+    (sibling_put,) = batch(client, put("a", "2", replace=False))
     assert sibling_put["sibling_count"] == 1
     refused = batch(
         client,
@@ -94,6 +94,48 @@ def test_batch_put_with_replace_overwrites_existing_value(client: Client) -> Non
     assert fetched["status"] == 300
 
 
+@pytest.mark.parametrize(
+    ("is_upgraded", "options", "status"),
+    [
+        (True, {}, 200),
+        (True, {"replace": False}, 300),
+        (False, {}, 300),
+        (False, {"replace": True}, 200),
+    ],
+)
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_put_replaces_by_default_once_all_nodes_are_upgraded(
+    client: Client, is_batch: bool, is_upgraded: bool, options: dict[str, bool], status: int
+) -> None:
+    client.http.one.node.is_upgraded = is_upgraded
+    query = "".join(f"&{name}={json.dumps(given)}" for name, given in options.items())
+    for value in ("book", "pen"):
+        if is_batch:
+            assert batch(client, put("a", value, **options))[0]["status"] == 204
+        else:
+            path = f"/tables/default/keys/a?durability=none{query}"
+            assert client.ask("PUT", path, value.encode()).status == 204
+    assert batch(client, get("a", replace=False))[0]["status"] == status
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_writers_that_have_read_a_missing_key_create_siblings(
+    client: Client, is_batch: bool
+) -> None:
+    path = "/tables/default/keys/a"
+    if is_batch:
+        contexts = [result["context"] for result in batch(client, get("a"), get("a"))]
+    else:
+        contexts = [client.ask("GET", path).headers["x-kvorum-context"] for _ in range(2)]
+    for value, context in zip(("book", "pen"), contexts, strict=True):
+        if is_batch:
+            batch(client, put("a", value, context=context))
+        else:
+            client.ask("PUT", f"{path}?durability=none", value.encode(), X_Kvorum_Context=context)
+    (found,) = batch(client, get("a"))
+    assert [sibling["value"]["text"] for sibling in found["siblings"]] == ["book", "pen"]
+
+
 def test_batch_touch_sets_ttl_of_existing_key(client: Client) -> None:
     touch = {"op": "touch", "key": "a", "ttl_seconds": 60, "durability": "none"}
     assert batch(client, touch)[0]["problem"]["code"] == "not_found"
@@ -103,6 +145,10 @@ def test_batch_touch_sets_ttl_of_existing_key(client: Client) -> None:
     assert fetched["value"] == {"text": "1"}
     assert fetched["expires"] == "2023-11-14T22:14:20.000000Z"
     assert [result["status"] for result in batch(client, touch | {"value": "2"})] == [400]
+    assert batch(client, {"op": "touch", "key": "a"})[0]["problem"]["code"] == "bad_request"
+    assert batch(client, get("a"))[0]["expires"] == fetched["expires"]
+    assert batch(client, touch | {"ttl_seconds": "forever"})[0]["status"] == 204
+    assert "expires" not in batch(client, get("a"))[0]
 
 
 def test_batch_put_with_same_put_id_is_idempotent() -> None:
@@ -118,7 +164,7 @@ def test_batch_put_with_same_put_id_is_idempotent() -> None:
 def test_batch_limits_the_number_of_concurrent_requests(one: OneNode) -> None:
     client = HttpNode(one).client()
     count = WINDOW * 2 + 5
-    requests = [put(f"k{number}", "v") for number in range(count)]
+    requests = [put(f"k{number}", "v", replace=False) for number in range(count)]
     client.send(request("POST", PATH, body_of(*requests), Content_Type="application/json"))
     assert len(one.asked(2)) == WINDOW
     for _ in range(3):
@@ -254,14 +300,14 @@ def test_batch_result_says_when_a_fallback_node_served_the_read() -> None:
     key = one.owned_key()
     fallback = one.fallbacks_of(key)[0]
     client = HttpNode(one.connect(fallback)).client()
-    body = body_of(get(key.decode(), r=2))
+    body = body_of(get(key.decode(), r=2, sloppy=True))
     client.send(request("POST", PATH, body, Content_Type="application/json"))
     one.answers(fallback, OK)
     (reply,) = client.take_now()
     (result,) = reply.json()["results"]
     assert (result["status"], result["fallback_read"]) == (404, True)
     assert_mentions(result["problem"]["detail"], "too few", "owners")
-    assert "context" not in result
+    assert result["context"]
 
 
 def test_etag_of_an_atomic_key_is_the_same_on_every_endpoint(
@@ -289,7 +335,7 @@ def test_etag_of_an_atomic_key_is_the_same_on_every_endpoint(
         etag = begin + client.ask("GET", key).headers["etag"].strip('"') + end
         for body, status in ((b"ben", 204), (b"ben", 412), (None, 412)):
             method = "PUT" if body else "PATCH"
-            client.send(request(method, key, body, If_Match=etag))
+            client.send(request(method, f"{key}?ttl_seconds=60", body, If_Match=etag))
             http.one.advance(WAKE_INTERVAL_US)
             assert client.take_now()[0].status == status
 

@@ -20,6 +20,7 @@ from tests.support.fakes.secure_node import SecureNode, basic
 from tests.support.processes.http import HttpResponse
 
 CHANGES = "/tables/seats/changes"
+RESTARTING = f"{CHANGES}?on_gap=anew"
 SECOND_US = 1_000_000
 LAST_CHUNK = b"0\r\n\r\n"
 SEATS = b'{"resolution": "atomic"}'
@@ -61,7 +62,7 @@ def test_change_feed_resumes_from_last_event_id() -> None:
     assert events_of(client.ask("GET", CHANGES, Last_Event_ID=later)) == ([], later)
 
 
-def test_change_feed_request_scans_a_bounded_number_of_other_tables_entries() -> None:
+def test_batch_is_not_empty_while_other_tables_entries_hide_a_change() -> None:
     http, client = node_with_atomic_table()
     client.ask("PUT", "/tables/busy", SEATS, Content_Type="application/json")
     put(http, client, "first", b"", "busy")  # Otherwise the request waits for an election.
@@ -69,16 +70,14 @@ def test_change_feed_request_scans_a_bounded_number_of_other_tables_entries() ->
     for key in ("a", "b", "c"):
         put(http, client, key, bytes(READ_BYTES), "busy")
     put(http, client, "12A", b"ann")
-    received, response_count = [], -1
-    while True:
-        changes, later = events_of(client.ask("GET", CHANGES, Last_Event_ID=last))
-        received += changes
-        response_count += 1
-        if later == last:
-            break
-        last = later
-    assert [change["key"]["text"] for change in received] == ["12A"]
-    assert response_count >= 3
+    client.send(request("GET", CHANGES, Last_Event_ID=last))
+    pause_count = 0
+    while not (replies := client.take_now()):
+        end_pause(http)
+        pause_count += 1
+        assert pause_count < 10
+    assert [change["key"]["text"] for change in events_of(replies[0])[0]] == ["12A"]
+    assert pause_count >= 2, "each read of the logs is bounded"
 
 
 def test_waiting_request_returns_as_soon_as_change_arrives() -> None:
@@ -110,6 +109,7 @@ def test_change_feed_rejects_invalid_table_or_last_event_id() -> None:
     _, client = node_with_atomic_table()
     assert problem(client.ask("GET", "/tables/default/changes"))["code"] == "bad_request"
     assert problem(client.ask("GET", "/tables/none/changes"))["code"] == "unknown_table"
+    assert problem(client.ask("GET", f"{CHANGES}?on_gap=skip"))["code"] == "bad_query"
     for wrong in ("x", "====", "eJwzBAAAMgA"):
         reply = client.ask("GET", CHANGES, Last_Event_ID=wrong)
         assert problem(reply)["code"] in ("bad_header", "bad_request")
@@ -118,17 +118,18 @@ def test_change_feed_rejects_invalid_table_or_last_event_id() -> None:
         assert problem(reply)["code"] == "bad_header"
 
 
-def test_feed_position_from_another_cluster_restarts_the_feed_with_a_reset_event() -> None:
-    """An HTTP error would close a browser's EventSource permanently, without
-    exposing the reason.
-    """
+def test_position_from_another_cluster_is_an_error_unless_the_reader_asks_for_a_restart() -> None:
     http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     partitions = http.one.ring.partitions
     # A position in the future, as from a cluster whose clock is ahead.
     later = http.one.env.wall + 3600 * SECOND_US
     for other in ([1] * partitions, [later] * partitions, [1] * (partitions + 1)):
-        reply = client.ask("GET", CHANGES, Last_Event_ID=EventId(other).encode().decode())
+        given = {"Last_Event_ID": EventId(other).encode().decode()}
+        for headers in ({}, EVENT_READER, EVENT_SOURCE):
+            reply = client.ask("GET", CHANGES, **given, **headers)
+            assert (reply.status, problem(reply)["code"]) == (410, "changes_lost")
+        reply = client.ask("GET", RESTARTING, **given)
         (reset_event, change), last = events_of(reply)
         assert b"event: anew\ndata: " in reply.body
         assert "another cluster" in reset_event["detail"]
@@ -148,7 +149,8 @@ def test_event_stream_stays_empty_while_its_table_is_missing_and_announces_the_n
     assert events_of(client.ask("GET", CHANGES, **reconnect_headers)) == ([], last)
     client.ask("PUT", "/tables/seats", SEATS, Content_Type="application/json")
     put(http, client, "12A", b"ben")
-    reply = client.ask("GET", CHANGES, **reconnect_headers)
+    assert client.ask("GET", CHANGES, **reconnect_headers).status == 410
+    reply = client.ask("GET", RESTARTING, **reconnect_headers)
     (announcement, change), last = events_of(reply)
     assert b"event: anew\ndata: " in reply.body
     assert "dropped" in announcement["detail"]
@@ -275,7 +277,7 @@ def test_open_stream_restarts_after_a_position_from_another_cluster() -> None:
     http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     other = EventId([1] * http.one.ring.partitions).encode().decode()
-    reader = http.client().send(request("GET", CHANGES, Last_Event_ID=other, **EVENT_SOURCE))
+    reader = http.client().send(request("GET", RESTARTING, Last_Event_ID=other, **EVENT_SOURCE))
     end_pause(http)
     put(http, client, "12B", b"ben")
     end_pause(http)

@@ -6,9 +6,11 @@ from email import message_from_bytes
 
 import pytest
 
+from kvorum.api.http.liveness_check import POLL_SECONDS
 from kvorum.api.rest.headers import PutId
 from kvorum.base.config import NodeConfig
 from kvorum.base.durations import PEER_WAIT
+from kvorum.features.table_activity import WAKE_INTERVAL_US
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.wire.batch_client import OK
@@ -19,6 +21,7 @@ from tests.support.processes.http import HttpResponse
 
 KEY = "/tables/default/keys/alice"
 NONE = "?durability=none"
+BLIND = f"{NONE}&replace=false"
 SET, MAP, COUNTER = (f"/tables/{table}/keys/alice" for table in ("tags", "carts", "views"))
 JSON = {"Content_Type": "application/json"}
 METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
@@ -36,7 +39,8 @@ def add_tables(one: OneNode) -> None:
 
 
 def put(client: Client, value: bytes, **headers: str) -> HttpResponse:
-    reply = client.ask("PUT", KEY + NONE, value, **headers)
+    """Write a value. Without a context, the write is blind."""
+    reply = client.ask("PUT", KEY + BLIND, value, **headers)
     assert reply.status == 204, reply
     return reply
 
@@ -57,7 +61,7 @@ def test_get_returns_value_with_content_type_and_metadata_headers(client: Client
     head = client.ask("HEAD", KEY)
     assert head == HttpResponse(200, reply.headers, b"")
     never = client.ask("GET", f"{KEY}/sorted")
-    assert (problem(never)["code"], "x-kvorum-context" in never.headers) == ("not_found", False)
+    assert (problem(never)["code"], "x-kvorum-context" in never.headers) == ("not_found", True)
 
 
 def test_value_without_content_type_is_served_as_octet_stream(client: Client) -> None:
@@ -110,15 +114,16 @@ def test_read_your_writes_header_accepts_only_a_valid_context_of_the_same_key(
     assert (traced.status, problem(traced)["code"]) == (400, "bad_header")
 
 
-def test_repeated_put_with_replace_creates_no_siblings(client: Client) -> None:
+@pytest.mark.parametrize("query", ["", "&replace=true"])
+def test_repeated_put_creates_no_siblings(client: Client, query: str) -> None:
     for number in range(3):
-        reply = client.ask("PUT", f"{KEY}{NONE}&replace=true", b"%d" % number)
+        reply = client.ask("PUT", f"{KEY}{NONE}{query}", b"%d" % number)
         assert reply.status == 204
         assert "x-kvorum-sibling-count" not in reply.headers
     assert client.ask("GET", KEY).body == b"2"
 
 
-def test_put_at_the_sibling_limit_requires_the_replace_option(
+def test_put_at_the_sibling_limit_must_replace_the_siblings(
     client: Client,
 ) -> None:
     settings = b'{"max_siblings": 3}'
@@ -126,22 +131,22 @@ def test_put_at_the_sibling_limit_requires_the_replace_option(
     counts = [put(client, value).headers.get("x-kvorum-sibling-count") for value in (b"1", b"2")]
     assert counts == [None, "1"]
     put(client, b"3")
-    full = client.ask("PUT", KEY + NONE, b"4")
+    full = client.ask("PUT", KEY + BLIND, b"4")
     assert full.status == 409
-    assert "?replace=true" in problem(full)["action"]
+    assert "without a context" in problem(full)["action"]
     fetched = client.ask("GET", KEY)
     assert fetched.status == 300
-    assert b"?replace=true" in fetched.body.partition(b"\r\n--")[0]
+    assert b"without a context" in fetched.body.partition(b"\r\n--")[0]
     document = client.ask("GET", KEY, Accept="application/json").json()
-    assert "?replace=true" in document["action"]
-    assert client.ask("PUT", f"{KEY}{NONE}&replace=1", b"all").status == 204
+    assert "without a context" in document["action"]
+    assert client.ask("PUT", KEY + NONE, b"all").status == 204
     assert client.ask("GET", KEY).body == b"all"
 
 
 def test_sibling_count_excludes_deleted_and_expired_values(client: Client) -> None:
     http = client.http
     context = put(client, b"book").headers["x-kvorum-context"]
-    assert client.ask("PUT", f"{KEY}{NONE}&ttl_seconds=5", b"short").status == 204
+    assert client.ask("PUT", f"{KEY}{BLIND}&ttl_seconds=5", b"short").status == 204
     client.ask("DELETE", KEY + NONE, X_Kvorum_Context=context)
     assert put(client, b"pen").headers["x-kvorum-sibling-count"] == "1"
     http.pass_time(5_000_000)
@@ -170,8 +175,17 @@ def test_patch_changes_ttl_of_existing_value(client: Client) -> None:
     assert problem(refused)["code"] == "bad_header"
     assert client.ask("PATCH", KEY + NONE, b"pen").status == 400
     put(client, b"pen")
-    assert client.ask("PATCH", KEY + NONE).status == 409
+    assert client.ask("PATCH", f"{KEY}{NONE}&ttl_seconds=600").status == 409
     assert b"X-Kvorum-Expires: 2023-11-14T22:14:20" in client.ask("GET", KEY).body
+
+
+def test_patch_makes_a_value_permanent_only_with_forever(client: Client) -> None:
+    client.ask("PUT", f"{KEY}{NONE}&ttl_seconds=60", b"book")
+    refusal = problem(client.ask("PATCH", KEY + NONE))
+    assert (refusal["code"], "forever" in refusal["detail"]) == ("bad_request", True)
+    assert "x-kvorum-expires" in client.ask("GET", KEY).headers
+    assert client.ask("PATCH", f"{KEY}{NONE}&ttl_seconds=forever").status == 204
+    assert "x-kvorum-expires" not in client.ask("GET", KEY).headers
 
 
 def test_identical_retried_write_creates_no_extra_sibling(client: Client) -> None:
@@ -259,9 +273,9 @@ def test_response_header_says_when_a_fallback_node_served_the_read(puts: int, st
     path = f"/tables/default/keys/{key.decode()}"
     client = HttpNode(one.connect(fallback)).client()
     for number in range(puts):
-        client.send(request("PUT", f"{path}?w=1&durability=none&sloppy=false", b"%d" % number))
+        client.send(request("PUT", f"{path}{BLIND}&w=1&sloppy=false", b"%d" % number))
         assert client.take_now()[0].status == 204
-    client.send(request("GET", f"{path}?r=2"))
+    client.send(request("GET", f"{path}?r=2&sloppy=true"))
     one.answers(fallback, OK)
     (reply,) = client.take_now()
     assert (reply.status, reply.headers["x-kvorum-fallback-read"]) == (status, "true")
@@ -275,7 +289,7 @@ def test_response_404_warns_of_missed_writes_if_the_owner_is_catching_up(
 ) -> None:
     one.node.catch_up.await_all()
     client = HttpNode(one).client()
-    client.send(request("GET", f"{KEY}?r=3"))
+    client.send(request("GET", f"{KEY}?r=3&sloppy=true"))
     for member in (2, 3):
         one.answers(member, OK)
     (reply,) = client.take_now()
@@ -385,7 +399,7 @@ def test_unknown_outcome_returns_put_id_for_safe_retry(one: OneNode) -> None:
 
 def _puts(count: int, put_id: str = "") -> list[bytes]:
     header = f"X-Kvorum-Put-Id: {put_id}\r\n" if put_id else ""
-    text = f"PUT {KEY}{NONE} HTTP/1.1\r\nHost: localhost\r\n{header}Content-Length: 1\r\n\r\nv"
+    text = f"PUT {KEY}{BLIND} HTTP/1.1\r\nHost: localhost\r\n{header}Content-Length: 1\r\n\r\nv"
     return [text.encode()] * count
 
 
@@ -423,12 +437,18 @@ def test_missing_quorum_returns_503_with_retry_after() -> None:
     assert (reply.status, problem(reply)["code"]) == (503, "quorum_not_met")
 
 
-@pytest.mark.parametrize(("query", "partial"), [("&w=1", None), ("&w=1&replace=true", "true")])
+@pytest.mark.parametrize(
+    ("query", "partial"), [("&w=1&replace=false", None), ("&w=1&replace=true", "true")]
+)
 def test_write_with_w_1_needs_one_node_and_reports_a_partial_read(query, partial) -> None:
     one = OneNode(durable=False)
-    client = HttpNode(one).client()
+    http = HttpNode(one)
+    client = http.client()
     client.send(request("PUT", KEY + NONE + query, b"v"))
-    one.advance(PEER_WAIT.us)
+    for _ in range(3):  # A read that has waited for peers misses its deadline, and is repeated.
+        one.advance(PEER_WAIT.us)
+        http.driver.end()
+        http.driver.loop.ring(POLL_SECONDS)
     (reply,) = client.take_now()
     assert (reply.status, reply.headers["x-kvorum-w"]) == (204, "1")
     assert reply.headers.get("x-kvorum-partial-read") == partial
@@ -482,6 +502,9 @@ def test_overloaded_node_returns_503_with_retry_after() -> None:
         ("PUT", MAP, b"v", {}, 400, "bad_request"),
         ("POST", COUNTER, b'{"add": "5"}', JSON, 400, "bad_body"),
         ("POST", COUNTER, b'{"remove": [5]}', JSON, 400, "bad_body"),
+        ("POST", COUNTER, b'{"add": 0.5}', JSON, 400, "bad_body"),
+        ("POST", COUNTER, b'{"add": -1, "at_least": 0}', JSON, 400, "bad_body"),
+        ("POST", SET, b'{"add": 0.5}', JSON, 400, "bad_body"),
         ("POST", SET, b'{"add": 5}', JSON, 400, "bad_body"),
         ("POST", "/tables/default/keys", None, {}, 405, "method_not_allowed"),
         ("TRACE", "/", None, {}, 405, "method_not_allowed"),
@@ -527,6 +550,37 @@ def test_post_updates_a_crdt_and_get_returns_the_merged_value() -> None:
     assert problem(client.ask("GET", MAP))["code"] == "deleted"
 
 
+def test_post_adds_to_an_atomic_number_within_its_bounds() -> None:
+    http = HttpNode()
+    client, path = http.client(), "/tables/stock/keys/lamp"
+    client.ask("PUT", "/tables/stock", b'{"resolution": "atomic"}', **JSON)
+
+    def ask(
+        method: str, body: bytes | None = None, query: str = "", **headers: str
+    ) -> HttpResponse:
+        client.send(request(method, path + query, body, **JSON, **headers))
+        http.one.advance(WAKE_INTERVAL_US)
+        (reply,) = client.take_now()
+        return reply
+
+    first = ask("POST", b'{"add": 5}', "?ttl_seconds=60")
+    assert (first.status, first.json()) == (200, 5)
+    read = ask("GET")
+    for name in ("content-type", "etag", "x-kvorum-expires"):
+        assert first.headers[name] == read.headers[name]
+    for body in (b'{"add": -6, "at_least": 0}', b'{"add": 1, "at_most": 5.5}'):
+        assert problem(ask("POST", body))["code"] == "conflict"
+    for body in (b"{}", b'{"add": [1]}', b'{"add": "1"}', b'{"add": 1, "set": {"a": 1}}'):
+        assert problem(ask("POST", body))["code"] == "bad_body"
+    put_id = f"{http.one.env.wall // 1000}-{'ab' * 16}"
+    for _ in range(2):
+        assert ask("POST", b'{"add": -5e0, "at_least": 0}', X_Kvorum_Put_Id=put_id).body == b"0"
+    assert ask("POST", b'{ "add" : 0.10000000000000000001 }').body == b"0.10000000000000000001"
+    assert ask("POST", b'{"add": 1}', If_Match=first.headers["etag"]).status == 412
+    put_id = ask("DELETE").headers["x-kvorum-put-id"]
+    assert ask("POST", b'{"add": 1}', X_Kvorum_Put_Id=put_id).status == 400
+
+
 def test_post_and_patch_replace_the_lifetime_of_a_set() -> None:
     http = HttpNode()
     add_tables(http.one)
@@ -552,10 +606,10 @@ def test_quorum_and_durability_parameters_are_passed_to_node(one: OneNode) -> No
     client = http.client()
     client.send(f"GET {KEY}?r=1 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     assert client.take_now()[0].status == 404
-    reply = client.ask("PUT", f"{KEY}?w=3&durability=all", b"v")
+    reply = client.ask("PUT", f"{KEY}?w=3&durability=all&replace=false", b"v")
     # No node in this cluster has durable storage.
     assert problem(reply)["code"] == "quorum_not_met"
-    client.ask("PUT", f"{KEY}?w=1&durability=none&ttl_seconds=1", b"v")
+    client.ask("PUT", f"{KEY}{BLIND}&w=1&ttl_seconds=1", b"v")
     assert one.node.store.get(one.key()) is not None
     one.accepts(2)
 

@@ -206,11 +206,12 @@ def test_corrupt_cursor_or_cursor_of_another_table_is_rejected() -> None:
 
 def test_empty_range_reports_that_it_has_read_a_replica_that_is_catching_up() -> None:
     http = node_with_keys("a")
-    assert "may_miss_acknowledged" not in listed(http, http.client(), "?key=b").json()
+    query = "?key=b&sloppy=true"
+    assert "may_miss_acknowledged" not in listed(http, http.client(), query).json()
     behind = http.one.node.partitions.behind
     behind[:] = [1] * len(behind)
     http.one.node.conditions.changed()
-    assert listed(http, http.client(), "?key=b").json()["may_miss_acknowledged"] is True
+    assert listed(http, http.client(), query).json()["may_miss_acknowledged"] is True
 
 
 def test_listing_with_an_unreadable_record_fails_unless_it_is_sloppy(monkeypatch) -> None:

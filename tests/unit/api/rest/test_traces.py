@@ -70,7 +70,7 @@ def test_put_refused_for_too_many_traces_does_not_leak_its_put_id() -> None:
     refused = client.ask("PUT", KEY, b"book", X_Kvorum_Trace="1")
     assert problem(refused)["code"] == "overloaded"
     for _ in range(3):
-        assert client.ask("PUT", KEY + "?w=1&durability=none", b"book").status == 204
+        assert client.ask("PUT", f"{KEY}{NONE}&w=1&replace=false", b"book").status == 204
     assert one.node.requests.put_ids.count == 1
 
 

@@ -128,7 +128,7 @@ def test_query_parameters_map_to_native_request_options() -> None:
     assert parse_options(b"", READ_OPTIONS) is NO_OPTIONS
     options = parse_options(b"w=2&durability=all&sloppy=false&ttl_seconds=3", PUT_OPTIONS)
     assert (options.r, options.w, options.durability, options.sloppy) == (0, 2, 3, 0)
-    assert (options.ttl_seconds, options.timeout_ms) == (3, 0)
+    assert (options.ttl, options.timeout_ms) == (3_000_000, 0)
     options = parse_options(b"r=254&sloppy=1&timeout_ms=10", READ_OPTIONS)
     assert (options.r, options.w, options.durability, options.sloppy) == (254, 0, DEFAULT, 1)
     assert options.timeout_ms == 10

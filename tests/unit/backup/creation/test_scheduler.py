@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.backup.creation.create import make_backup
-from kvorum.backup.creation.scheduler import BackupScheduler
+from kvorum.backup.creation.scheduler import BackupIncomplete, BackupScheduler
 from kvorum.backup.repository import BackupRepository
 from kvorum.backup.stores.files import CLAIM
 from kvorum.errors import CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
@@ -55,6 +55,16 @@ class Timeline:
 
 def test_scheduler_makes_one_backup_per_interval(tmp_path: Path) -> None:
     assert Timeline(5 * HOUR).run(tmp_path) == [0, 1, 2, 3, 4]
+
+
+def test_retries_of_incomplete_backups_slow_down_to_the_interval(tmp_path: Path) -> None:
+    def attempt() -> None:
+        raise BackupIncomplete("a region is unreachable")
+
+    attempts = Timeline(6 * HOUR).run(tmp_path, attempt)
+    assert attempts[1] == pytest.approx(10 / 3600)
+    assert attempts[-1] - attempts[-2] == pytest.approx(1)
+    assert len(attempts) < 16
 
 
 def test_scheduler_skips_backups_missed_while_the_machine_was_suspended(tmp_path: Path) -> None:

@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from kvorum.client.net.credentials import NODE, blocks_in, read_connection_config
+from kvorum.client.net.credentials import NODE, blocks_in
 from kvorum.errors import SettingsInvalid
-from kvorum.model.users import key_of
 from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import (
     LOCAL_HOSTS,
@@ -18,16 +17,6 @@ from kvorum.server.tls.certificates import (
     read_foreign_file,
 )
 from tests.support.command_line import kvorum
-
-
-def test_credentials_can_be_generated_before_the_user_exists(tmp_path: Path) -> None:
-    file = tmp_path / "cluster.pem"
-    assert kvorum("secure", "init", str(file)).code == 0
-    result = kvorum("secure", "key", "shop", str(file), "--address", "10.0.0.1:7401")
-    login = read_connection_config(result.out.strip())
-    (users_key,) = read_cluster_file(file).users_keys
-    assert (login.user, login.key) == ("shop.1", key_of(users_key, "shop", 1))
-    assert kvorum("secure", "key", "Shop!", str(file)).code == 2
 
 
 def test_node_certificate_lists_hosts_for_https(

@@ -97,10 +97,19 @@ def test_restore_does_not_overwrite_a_value_in_a_last_write_wins_table(
 
 def test_unreachable_node_is_reported(terminal: Terminal, cluster: Cluster, tmp_path: Path) -> None:
     cluster.kill("b")
-    for words in (["list"], ["export", str(tmp_path / "copies")]):
-        assert terminal.run("aside", *words, "--json") == 0
+    for words, code in ((["list"], 0), (["export", str(tmp_path / "copies")], 1)):
+        assert terminal.run("aside", *words, "--json") == code
         assert list(terminal.document()["unanswered"]) == ["b"]
     assert terminal.run("aside", "list", "--node", "b") == 1
+
+
+def test_restore_fails_if_an_unreachable_node_may_have_more_copies(
+    terminal: Terminal, cluster: Cluster
+) -> None:
+    cluster.kill("b")
+    restore = "aside", "restore", DELETED_KEYS[9], "--keep"
+    assert terminal.run(*restore) == 1
+    assert terminal.run(*restore, "--node", "c") == 0
 
 
 def test_command_does_not_claim_to_know_the_copies_of_an_unreachable_node(

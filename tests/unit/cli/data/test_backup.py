@@ -34,7 +34,7 @@ def fill(client: Client) -> None:
         table = client.table(name)
         table.set_many([(f"{name}-{number}", b"%d" % number) for number in range(KEYS)], w=3)
         table.put("siblings", b"one", w=3)
-        table.put("siblings", b"two", w=3, content_type="text/plain")
+        table.put("siblings", b"two", context=None, w=3, content_type="text/plain")
         table.set("expires", b"late", w=3, ttl_seconds=100_000)
         table.set("gone", b"soon", w=3)
         table.delete("gone", w=3)

@@ -39,7 +39,9 @@ def test_backup_names_what_it_may_lack_and_restores_atomic_tables_whole(terminal
         assert terminal.run("backup", "backups", "--incomplete", "--json") == 0
         document = terminal.document()
         assert (document["complete"], document["incomplete_tables"]) == (False, ["default"])
-        assert terminal.run("restore", "backups", "--table", "default", "--as", "carts") == 0
+        restore = "restore", "backups", "--table", "default", "--as", "carts"
+        assert terminal.run(*restore) == 2
+        assert terminal.run(*restore, "--incomplete") == 0
         assert_mentions(terminal.stderr, "incomplete", "affected: default")
         assert terminal.run("restore", "backups", "--table", "stock", "--as", "copy") == 0
         assert "incomplete" not in terminal.stderr
@@ -54,6 +56,10 @@ def test_status_says_what_waits_for_whom_until_the_node_returns(terminal, monkey
         assert_mentions(terminal.stderr, "a, b waits for c", "table default", "--incomplete")
         assert_mentions(terminal.stderr, "DynamoDB tables are not affected", "--lost")
         assert "remain available" not in terminal.stderr
+        assert "can miss" not in terminal.stderr
+        cluster.client().create_table("clicks", durability="one")
+        terminal.run("status")
+        assert_mentions(terminal.stderr, "Reads of table clicks", "only c")
         assert b"(waiting for unreachable owners: c)" in terminal.stdout
         assert b" left" not in terminal.stdout
         terminal.run("status", "--json")
@@ -72,7 +78,7 @@ def test_status_does_not_vouch_for_atomic_tables_beside_a_new_disk(terminal, mon
         cluster.start("a", at_once=True)
         cluster.sleep(30)
         terminal.run("status")
-        assert_mentions(terminal.stderr, "waits for c", "any table")
+        assert_mentions(terminal.stderr, "waits for c", "any table", "Reads of table default")
         assert "not affected" not in terminal.stderr
 
 
@@ -83,25 +89,3 @@ def test_commands_name_a_missing_machine_once(terminal, monkeypatch):
         for command in (["status"], ["backup", "backups"]):
             terminal.run(*command)
             assert_mentions(terminal.stderr, f"Start {machine}")
-
-
-def test_status_shows_that_a_staggered_start_forbids_a_rollback(terminal, monkeypatch):
-    with OutageCluster(THREE_MACHINES) as cluster:
-        connect_commands_to(cluster, monkeypatch)
-        cluster.dynamodb(
-            cluster.client(),
-            "CreateTable",
-            TableName="orders",
-            KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-            AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
-            BillingMode="PAY_PER_REQUEST",
-        )
-        terminal.run("status")
-        assert b"rollback:" not in terminal.stdout
-        fill_and_crash(cluster, monkeypatch, "abcd", "ef")
-        cluster.start("ef", at_once=True)
-        cluster.sleep(30)
-        terminal.run("status")
-        assert_mentions(terminal.stdout.decode(), "rollback:", "streams", "0.6.0")
-        terminal.run("status", "--json")
-        assert any(node["timed_terms"] for node in terminal.document()["nodes"].values())

@@ -138,10 +138,9 @@ def test_restore_of_the_newest_state_never_falls_back_silently(restore, is_last)
     assert (last if is_last else previous).name in restore().err
 
 
-@pytest.mark.parametrize("option", ["--keep=6m", "--require-complete"])
-def test_continuous_backup_refuses_unclear_options(tmp_path, option):
-    result = kvorum("backup", str(tmp_path / "new"), "--continuous", option)
-    assert (result.code, option.partition("=")[0] in result.err) == (2, True)
+def test_continuous_backup_refuses_an_ambiguous_keep_option(tmp_path):
+    result = kvorum("backup", str(tmp_path / "new"), "--continuous", "--keep=6m")
+    assert (result.code, "--keep" in result.err) == (2, True)
 
 
 @pytest.mark.pure

@@ -80,11 +80,11 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
         ("backup", "verify", folder),
         ("restore", folder, "--table", "default", "--as", "old"),
     ):
-        assert terminal.run(*command) == 0
+        assert terminal.run(*command, "--incomplete") == 0
         assert terminal.stdout.startswith(b"incomplete: ")
         assert "region us" in terminal.stderr
         assert complete.name in terminal.stderr
-    assert terminal.run("backup", "verify", folder, "--json") == 0
+    assert terminal.run("backup", "verify", folder, "--json") == 1
     assert terminal.document()["missing_regions"] == ["us"]
     assert terminal.run("backup", "list", folder) == 0
     assert terminal.stdout.count(b"(incomplete: region us)") == 1

@@ -167,7 +167,7 @@ def test_invalid_interval_and_retention_options_are_rejected(
     assert not (tmp_path / "new").exists()
 
 
-def test_require_complete_saves_an_incomplete_backup_but_treats_it_as_a_failure(
+def test_incomplete_backup_is_saved_but_counts_as_a_failure(
     request: pytest.FixtureRequest,
     terminal: Terminal,
     hours: Callable[[float], None],
@@ -178,11 +178,11 @@ def test_require_complete_saves_an_incomplete_backup_but_treats_it_as_a_failure(
     client.create_table("single", w=1)
     request.addfinalizer(lambda: client.drop_table("single"))
     once, service = tmp_path / "once", tmp_path / "service"
-    assert terminal.run("backup", str(once), "--require-complete") == 0
-    cluster.kill("c")
     assert terminal.run("backup", str(once)) == 0
-    assert terminal.run("backup", str(once), "--require-complete") == 1
+    cluster.kill("c")
+    assert terminal.run("backup", str(once), "--incomplete") == 0
+    assert terminal.run("backup", str(once)) == 1
     assert len(backups_in(once)) == 3
     hours(1 / 60)
-    assert terminal.run("backup", str(service), "--every", "1h", "--require-complete") == 0
+    assert terminal.run("backup", str(service), "--every", "1h") == 0
     assert len(backups_in(service)) == 3, "it retries after 10 and 20 seconds"

@@ -40,7 +40,7 @@ def test_watch_prints_existing_keys_and_then_only_changes(
     table.set("c", b"1", sort_key="x", ttl_seconds=60)
     assert watch(terminal) == ["a: 1", "b: 1", "c x: 1"]
     assert (watch(terminal), terminal.stderr) == ([], "")
-    table.put("a", b"2")
+    table.put("a", b"2", context=None)
     table.delete("b")
     cluster.later(120)
     assert watch(terminal) == ["a: (2 siblings) 1 | 2", "b: (deleted)", "c x: (deleted)"]

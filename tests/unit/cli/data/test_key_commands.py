@@ -81,17 +81,14 @@ def test_error_suggests_a_double_dash_for_data_that_looks_like_an_option(
     assert_mentions(stderr, "dash", "'--'")
 
 
-@pytest.mark.parametrize("command", ["get", "delete"])
 @pytest.mark.parametrize("known", [0, FOUND])
 def test_missing_key_message_warns_if_too_few_owners_responded(
-    command: str, known: int, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+    known: int, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = Found([], b"", known | MAY_MISS | FALLBACK_READ, 4, (4, 5))
     monkeypatch.setattr("kvorum.client.ops.requests.decode_found", lambda *_: found)
-    assert terminal.run(command, "k") == 3
-    assert "a fallback node was read instead" in terminal.stderr
-    assert_mentions(terminal.stderr, "catching up")
-    assert_mentions(terminal.stderr, "too few", "owners")
+    assert terminal.run("get", "k", "--sloppy") == 3
+    assert_mentions(terminal.stderr, "may be outdated", "too few", "owners")
 
 
 @pytest.mark.parametrize(

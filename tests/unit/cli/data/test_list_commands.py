@@ -2,6 +2,7 @@
 
 import gzip
 import json
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
@@ -66,10 +67,40 @@ def test_import_of_a_scan_without_its_last_page_is_partial(terminal, tmp_path):
     first, last = tmp_path / "1.json", tmp_path / "2.json"
     first.write_text('{"Items": [{"id": {"S": "page/1"}}], "Count": 1, "NextToken": "x"}')
     last.write_text('{"Items": [{"id": {"S": "page/2"}}], "Count": 1}')
-    assert terminal.run("import", str(first), "--key", "id") == 0
+    assert terminal.run("import", str(first), "--key", "id") == 1
     assert terminal.stdout.startswith(b"partial: 1 ")
-    assert terminal.run("import", str(first), str(last), "--key", "id") == 0
-    assert terminal.stdout.startswith(b"ok: 2 ")
+    assert "NextToken" in terminal.stderr
+    (other := tmp_path / "other.json").write_text('{"id": "page/0"}')
+    assert terminal.run("import", str(first), str(other), "--key", "id") == 1
+    for files in ((first, last), (last, first)):
+        assert terminal.run("import", *map(str, files), "--key", "id") == 0
+        assert (terminal.stdout.startswith(b"ok: 2 "), terminal.stderr) == (True, "")
+
+
+def test_import_leaves_out_etcd_keys_with_a_lease(terminal, tmp_path):
+    leases = {"etcd/none": {}, "etcd/zero": {"lease": "0"}, "etcd/lock": {"lease": 7}}
+    pairs = [{"key": b64encode(key.encode()).decode()} | lease for key, lease in leases.items()]
+    (file := tmp_path / "etcd.json").write_text(json.dumps({"header": {}, "kvs": pairs}))
+    assert terminal.run("import", str(file)) == 1
+    assert_mentions(terminal.stderr, "etcd/lock", "lease", "--incomplete")
+    assert terminal.run("keys", "--prefix", "etcd/") == 0
+    assert sorted(terminal.stdout.split()) == [b"etcd/none", b"etcd/zero"]
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "code"),
+    [
+        (",key,value\n0,row,1\n", "", 0),
+        (",key,value\nMazda,row,1\n", "", 1),
+        ("key,value,at,note\nrow,1,2,x\n", "--sort-key at", 1),
+        ("key,value,at,note\nrow,1,2,x\n", "--sort-key at --value value", 0),
+        ("key,value,expires_at\nrow,1,2001-01-01T00:00:00Z\n", "", 0),
+    ],
+)
+def test_import_fails_only_if_it_drops_data_unasked(terminal, tmp_path, text, options, code):
+    (file := tmp_path / "rows.csv").write_text(text)
+    assert terminal.run("table", "create", name := f"dropped{len(text)}{len(options)}") == 0
+    assert terminal.run("import", str(file), "--table", name, *options.split()) == code
 
 
 @pytest.mark.parametrize("text", ["", "\n", "key,value\n", "[]"])

@@ -11,7 +11,7 @@ from kvorum.testing import Cluster
 from tests.support.command_line import Terminal
 from tests.support.mentions import assert_mentions
 
-COMMANDS = pytest.mark.parametrize("command", ["get", "touch", "delete", "trace get"])
+COMMANDS = pytest.mark.parametrize("command", ["get", "touch --ttl 60", "delete", "trace get"])
 
 
 @COMMANDS

@@ -9,7 +9,6 @@ from tests.unit.cli.data.test_bulk_delete import Table, feed
     ("resolution", "command"),
     [
         ("siblings", "put kept 2"),
-        ("map", "touch kept --ttl 60"),
         ("siblings", "delete kept"),
         ("lww", "delete unseen"),
         ("lww", "delete --prefix tmp --yes"),

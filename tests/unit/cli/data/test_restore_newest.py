@@ -7,10 +7,11 @@ from itertools import pairwise
 
 import pytest
 
+from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.creation.create import make_backup
+from kvorum.backup.formats.manifest import read_manifest
 from kvorum.backup.pruning.retention import remove_older
-from kvorum.backup.repository import BackupRepository
-from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
+from kvorum.backup.repository import BackupRepository, backups_in
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.testing import Cluster
 from kvorum.wire.messages.membership_changes import MemberChange, MemberChanged
@@ -100,15 +101,54 @@ def test_writes_that_only_a_base_after_a_power_loss_has_need_a_choice(backup, re
     assert restore() == [{"early"}, {"early", "late"}]
 
 
-def test_choice_does_not_claim_writes_if_a_base_may_have_only_earlier_ones(backup, restore):
+def test_base_after_a_power_loss_needs_no_choice_if_it_has_only_earlier_writes(backup, restore):
     backup.client.table("orders").set("logged", b"")
     backup.mark()
     backup.cluster.kill("abc", at_once=True)
     backup.cluster.start("ab", at_once=True)
     backup.run(30)
-    with pytest.raises(ChoiceRequired, match="may be in a base"):
-        newest_state(backup.location, [], False)
-    assert restore() == [{"early", "logged"}] * 2
+    assert restore() == {"early", "logged"}
+    assert "gap" in restore.result.err
+
+
+def test_base_during_a_gap_needs_no_choice_for_a_table_that_is_unchanged(backup, restore):
+    backup.client.set_table("orders", w=1)
+    backup.close()
+    backup.options["intervals"] = Intervals(base_us=12_000_000)
+    backup.start()
+    backup.mark()
+    backup.cluster.kill("c", at_once=True)
+    backup.run(3)
+    for number in range(30):
+        backup.client.table("default").set("clock", b"%d" % number)
+        backup.run(1)
+    assert not read_manifest(backups_in(backup.location)[-1]).is_complete
+    assert restore("--table", "orders") == {"early"}
+    assert restore() == [{"early"}] * 2, "the table default has changed"
+
+
+def test_suspected_loss_needs_no_choice_for_a_table_that_has_all_its_records(backup, restore):
+    backup.close()
+    make_backup(backup.client, backup.location, "", now=backup.now)
+    for node in "abc":
+        replace_disks(backup.cluster, node)
+        backup.cluster.sleep(10)
+    client = backup.cluster.client()
+    client.table("default").set("later", b"")
+    make_backup(client, backup.location, "", now=backup.now)
+    assert listed(backup, "data_loss")
+    assert restore("--table", "orders") == {"early"}
+    assert restore() == [{"early"}] * 2, "the table default has changed"
+
+
+def test_incomplete_backup_needs_a_choice_and_each_offered_command_works(backup, restore):
+    backup.client.set_table("orders", w=1)
+    backup.close()
+    make_backup(backup.client, backup.location, "", now=backup.now)
+    backup.cluster.kill("c")
+    backup.client.table("orders").set("late", b"")
+    path, _ = make_backup(backup.client, backup.location, "", now=backup.now)
+    assert restore() == restore("--at", path.name) == [{"early"}, {"early", "late"}]
 
 
 def test_list_merges_brief_gaps_and_keeps_a_long_one_of_other_tables_apart(backup):

@@ -56,10 +56,10 @@ def test_batch_with_the_request_items_wrapper_is_read():
     assert read(json.dumps({"RequestItems": {"t": [{"PutRequest": {"Item": KEY}}]}}))[0] == [KEY]
 
 
-def test_scan_without_its_last_page_causes_a_warning():
+def test_scan_without_its_last_page_is_noticed():
     page = json.dumps({"Items": [KEY], "LastEvaluatedKey": KEY})
-    assert "LastEvaluatedKey" in read(page)[1].all()[0].text
-    assert read(page + '\n{"Items": []}')[1].all() == []
+    assert "LastEvaluatedKey" in read(page)[1].unfinished_scan.text
+    assert read(page + '\n{"Items": []}')[1].unfinished_scan is None
 
 
 def test_array_that_is_truncated_between_items_is_an_error():

@@ -52,7 +52,7 @@ class Scene:
         elif self.kind == "map":
             self.client.maps(self.table, values=codec)[key].change({name: value}, **options)
         else:
-            self.client.table(self.table, values=codec).put(key, value, **options)
+            self.client.table(self.table, values=codec).put(key, value, context=None, **options)
 
     def contents(self) -> dict[bytes, object]:
         return {

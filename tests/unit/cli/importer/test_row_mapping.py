@@ -88,11 +88,8 @@ def test_json_lines_format_preserves_all_fields_of_a_record() -> None:
         ("'=x", "''=x"), ("-5.25", ""), ("'quoted'", ""), ("", ""), (" spaces ", ""),
     ],
 )  # fmt: skip
-def test_formulas_are_escaped_only_in_csv_for_spreadsheets(value: str, cell: str) -> None:
-    data = csv_lines(record(b"k", value.encode()), False)
-    assert data.decode() == f"k,,{value},text/x,,,\r\n", "a pipe carries values as they are"
-    assert read_pairs(HEADER + data) == {"k": value}
-    data = csv_lines(record(b"k", value.encode()), True)
+def test_formulas_are_escaped_in_csv(value: str, cell: str) -> None:
+    data = csv_lines(record(b"k", value.encode()))
     ending = f"{cell},text/x,,,quoted" if cell else f"{value},text/x,,,"
     assert data.decode() == f"k,,{ending}\r\n"
     assert read_pairs(HEADER + data) == {"k": value}
@@ -107,7 +104,7 @@ def test_escaped_formulas_are_unescaped_in_csv_from_older_releases() -> None:
 
 
 def test_csv_format_preserves_binary_data_as_base64() -> None:
-    lines = csv_lines(record(b"k", b"\xff", sort_key=b"\xfe"), False)
+    lines = csv_lines(record(b"k", b"\xff", sort_key=b"\xfe"))
     assert lines == b"k,/g==,/w==,text/x,,,base64 sort_key value\r\n"
     [row] = read(HEADER + lines)
     assert (row.key, row.sort_key, row.values[0].data) == (b"k", b"\xfe", b"\xff")
@@ -117,7 +114,7 @@ def test_csv_format_preserves_binary_data_as_base64() -> None:
 
 def test_csv_format_preserves_siblings_and_their_metadata() -> None:
     records = [record(b"a", b"one", expiry=HOUR + 1), record(b"b", b"1", b"", b"3", sort_key=b"s")]
-    data = HEADER + b"".join(csv_lines(exported, True) for exported in records) + b"c,,1,,,,\r\n"
+    data = HEADER + b"".join(csv_lines(exported) for exported in records) + b"c,,1,,,,\r\n"
     siblings = [RowValue(value, "text/x", 0) for value in (b"1", b"", b"3")]
     assert read(data) == [
         Row(2, b"a", b"", [RowValue(b"one", "text/x", HOUR + 1)]),
@@ -353,7 +350,7 @@ def test_column_named_sibling_in_a_third_party_file_is_treated_as_data() -> None
     table = b"id,name,sibling\n1,Ann,Tom\n"
     assert read_pairs(table, select_columns("id", "name")) == {"1": "Ann"}
     assert read_pairs(table, select_columns("id")) == {"1": '{"name":"Ann","sibling":"Tom"}'}
-    ours = HEADER + csv_lines(record(b"k", b"=1", b"+2"), True)
+    ours = HEADER + csv_lines(record(b"k", b"=1", b"+2"))
     assert len(read(ours, select_columns("key", "value"))[0].values) == 2
 
 
@@ -476,4 +473,4 @@ def test_first_advice_for_a_possibly_missing_header_drops_no_row(data, key, advi
 def test_key_column_whose_name_looks_like_data_gets_a_warning() -> None:
     warnings = DataWarnings()
     read(b"17,Ann\n18,Ben\n", select_columns("17"), warnings=warnings)
-    assert warnings.has("header")
+    assert ["used as the header" in warning.text for warning in warnings.all()] == [True]

@@ -13,6 +13,7 @@ from kvorum.cli.node.settings import read_config, read_topology
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, encode_topology, make_topology
 from kvorum.server.disk.atomic_write import write_atomically
+from tests.support.command_line import kvorum
 from tests.support.fakes.fake_node import FakeNode
 from tests.support.mentions import assert_mentions
 from tests.support.requirements import requires
@@ -130,3 +131,21 @@ def test_file_that_root_replaces_stays_readable_for_the_service(before, after, t
     write_atomically(file, b"rotated")
     status = file.stat()
     assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (1234, 5678, after)
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)], ids=["table", "json"])
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("mysql://ann:hunter2@db:3306/shop", "mysql://ann:...@db:3306/shop"),
+        ("mysql://ann:a@hunter2/:b@db/shop", "mysql://ann:...@db/shop"),
+        ("ann:hunter2@db/shop", "ann:...@db/shop"),
+        ("mysql://db/shop?password=hunter2&x=1", "mysql://db/shop?password=...&x=1"),
+        ("mysql://ann@db:3306/shop", "mysql://ann@db:3306/shop"),
+    ],
+)
+def test_settings_command_masks_passwords(url, shown, options, monkeypatch) -> None:
+    monkeypatch.setenv("KVORUM_ENGINE_URL", url)
+    result = kvorum("settings", *options)
+    assert shown in result.out
+    assert "hunter2" not in result.out + result.err

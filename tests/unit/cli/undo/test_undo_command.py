@@ -1,6 +1,5 @@
 """The period, the selection, the confirmation and the refusals of ``kvorum undo``."""
 
-import json
 import tracemalloc
 from datetime import timedelta
 
@@ -102,9 +101,20 @@ def test_undo_writes_only_after_confirmation(orders, incident, monkeypatch):
 
 
 def test_key_that_changes_during_the_confirmation_is_a_conflict(orders, incident, monkeypatch):
+    with incident.period():
+        orders.set_many({"k": b"worse", "other": b"bad"})
     monkeypatch.setattr(command, "require_consent", lambda *_: orders.set("k", b"newer"))
-    assert json.loads(incident.run("-t", "orders", "--json").out.splitlines()[-1])["conflict"] == 1
-    assert orders.get("k").value == b"newer"
+    result = incident.run("-t", "orders")
+    assert (result.code, "1 in conflict" in result.err) == (1, True)
+    assert (orders["k"], orders["other"]) == (b"newer", b"bad")
+
+
+def test_conflict_is_reported_before_the_confirmation(orders, incident, monkeypatch):
+    monkeypatch.setattr(command, "require_consent", lambda *_: pytest.fail("it asks"))
+    orders.set("k", b"newer")
+    result = incident.run("-t", "orders")
+    assert (result.code, "--skip-conflicts" in result.err, "newer" in result.out) == (1, True, True)
+    assert incident.run("-t", "orders", "--skip-conflicts", "--overwrite").code == 2
 
 
 def test_undo_without_until_waits_for_the_newest_writes_but_refuses_yes(
@@ -139,10 +149,12 @@ def test_end_that_a_stopped_service_has_not_saved_is_refused(orders, cluster, in
     assert orders.get("k").value == b"bad"
 
 
-def test_undo_says_if_a_stopped_service_hides_later_writes(orders, incident):
+def test_undo_needs_a_choice_if_a_stopped_service_hides_later_writes(orders, incident):
     with incident.period():
         orders.delete("k")
     result = kvorum(*incident.words("-t", "orders", "--yes"))
+    assert (result.code, "backup ends" in result.err, "k" in orders) == (1, True, False)
+    result = kvorum(*incident.words("-t", "orders", "--yes", "--skip-conflicts"))
     assert (result.code, "backup ends" in result.err, orders["k"]) == (0, True, b"bad")
 
 

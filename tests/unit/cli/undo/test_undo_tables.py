@@ -61,7 +61,7 @@ def on_writes(monkeypatch):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_undo_reverts_changes_and_skips_conflicts_unless_told_to_overwrite(kind, client, incident):
+def test_undo_with_conflicts_writes_only_if_told_to_skip_or_overwrite_them(kind, client, incident):
     numbers = Numbers(client, kind)
     for key in ("changed", "deleted", "again", "same", "later"):
         numbers.write(key, 1)
@@ -79,8 +79,9 @@ def test_undo_reverts_changes_and_skips_conflicts_unless_told_to_overwrite(kind,
     conflicts = {"again": "conflict", "created again": "conflict"}
 
     assert incident.undo("t", "--dry-run") == reverted | conflicts
+    assert incident.run("-t", "t", "--yes").code == 1
     assert numbers.all() == damaged
-    assert incident.undo("t") == reverted | conflicts
+    assert incident.undo("t", "--skip-conflicts") == reverted | conflicts
     assert numbers.all() == before | later
     repeated = dict.fromkeys(reverted, "already_reverted")
     assert incident.undo("t", "--overwrite") == repeated | dict.fromkeys(conflicts, "overwritten")
@@ -95,9 +96,9 @@ def test_undo_of_a_reaped_delete_can_itself_be_undone(kind, client, incident):
     with incident.period():
         numbers.table.delete("k")
         wait_until_reaped(incident, numbers.table, "k")
-    words = incident.words("-t", "t", "--yes")
+    times = "--since", incident.since.isoformat(), "--until", incident.until.isoformat()
     with incident.period():
-        assert run(*words).code == 0
+        assert incident.run("-t", "t", "--yes", *times).code == 0
     assert numbers.all() == {"k": [1]}
     assert incident.undo("t") == {"k": "deleted"}
     assert numbers.all() == {}
@@ -123,7 +124,7 @@ def test_consumer_that_skipped_existing_keys_receives_the_undo(kind, cluster, cl
 def test_siblings_return_with_their_content_types(client, incident):
     table = client.table("default")
     table.put("k", b"one", content_type="text/plain")
-    table.put("k", b"\xff", content_type="image/png")
+    table.put("k", b"\xff", context=None, content_type="image/png")
     with incident.period():
         table.set("k", b"bad")
     line, _ = incident.lines("-t", "default")
@@ -187,7 +188,9 @@ def test_write_between_the_read_and_the_write_of_an_undo_survives(
         numbers.write("k", 2)
         numbers.write("new", 2)
     on_writes(race)
-    assert incident.undo("t")["k"] == ("conflict" if kind == "atomic" else "restored")
+    result = incident.run("-t", "t", "--yes")
+    is_conflict = kind == "atomic"
+    assert (result.code, "2 in conflict" in result.out) == (int(is_conflict), is_conflict)
     assert numbers.all() == {"k": expected, "new": [5 if kind == "counter" else 7]}
 
 
@@ -269,7 +272,7 @@ def test_counter_that_returns_to_its_damaged_total_is_not_reverted_again(client,
         numbers.write("k", 11)
     incident.undo("t")
     numbers.write("k", 11)
-    assert incident.undo("t") == {"k": "conflict"}
+    assert incident.undo("t", "--skip-conflicts") == {"k": "conflict"}
     assert numbers.read("k") == [11]
     for outcome in ("overwritten", "already_reverted"):
         assert incident.undo("t", "--overwrite") == {"k": outcome}
@@ -289,9 +292,9 @@ def test_counter_at_zero_equals_a_deleted_one(client, incident):
 def test_equal_siblings_are_counted(client, incident):
     table = client.table("default")
     for key, value in [("loaded", b"text"), ("cart", b"book"), ("cart", b"book"), ("cart", b"pen")]:
-        table.put(key, value)
+        table.put(key, value, context=None)
     with incident.period():
-        table.put("loaded", b"text")
+        table.put("loaded", b"text", context=None)
         table.set("cart", b"book")
     for outcome in ("restored", "already_reverted"):
         assert incident.undo("default") == {"loaded": outcome, "cart": outcome}
@@ -321,9 +324,10 @@ def test_key_that_has_its_damaged_contents_again_is_a_conflict(kind, client, inc
     numbers.write("changed", 2)
     numbers.table.delete("ann")
     wait_until_reaped(incident, numbers.table, "ann")
-    assert incident.undo("t") == {"ann": "conflict", "ben": "restored", "changed": "conflict"}
+    outcomes = incident.undo("t", "--skip-conflicts")
+    assert outcomes == {"ann": "conflict", "ben": "restored", "changed": "conflict"}
     numbers.table.delete("ben")
-    assert set(incident.undo("t").values()) == {"conflict"}
+    assert set(incident.undo("t", "--skip-conflicts").values()) == {"conflict"}
     assert numbers.all() == {"changed": [2]}
 
 

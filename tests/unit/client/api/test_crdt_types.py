@@ -197,7 +197,7 @@ INVALID_CALLS: list[tuple[Callable[[kvorum.Client], object], str]] = [
         lambda client: client.sets("tags").__setitem__("a", client.sets("tags")["b"]),
         "change it with",
     ),
-    (lambda client: client.sets("tags", values=str), "values="),
+    (lambda client: client.sets("tags", values=object), "values="),
 ]
 
 

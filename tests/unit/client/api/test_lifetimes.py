@@ -98,13 +98,57 @@ def test_extend_only_keeps_a_longer_lifetime(cluster: Cluster) -> None:
         cart.change(ttl_seconds=5, extend_only=True)
 
 
-def test_touch_without_a_ttl_applies_the_default_or_makes_a_map_permanent(cluster: Cluster) -> None:
+def test_touch_without_a_ttl_applies_the_default_or_is_refused(
+    cluster: Cluster,
+) -> None:
     client = cluster.client()
-    for table, expected in (("sessions", 60), ("carts", None)):
+    for table in ("sessions", "carts"):
         assert client.maps(table)["ann"].change(ttl_seconds=500) is None
         client.maps(table)["ann"].change({"a": 1, "b": 2}, ttl_seconds=500)
-        assert client.table(table).touch("ann")
-        assert seconds_left(cluster, table) == expected
+    assert client.table("sessions").touch("ann")
+    with pytest.raises(kvorum.BadRequest, match="FOREVER"):
+        client.table("carts").touch("ann")
+    assert [seconds_left(cluster, table) for table in ("sessions", "carts")] == [60, 500]
+    for table in ("sessions", "carts"):
+        assert client.table(table).touch("ann", kvorum.FOREVER)
+        assert seconds_left(cluster, table) is None
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_touch_follows_the_current_settings_of_the_table(cluster: Cluster, resolution) -> None:
+    cluster.client().create_table("values", resolution=resolution)
+    tables = [cluster.client(node).table("values") for node in "abcd"]
+    tables[0].set("ann", b"1", ttl_seconds=500)
+    for table in tables:
+        for key in ("ann", "missing"):
+            with pytest.raises(kvorum.BadRequest, match="FOREVER"):
+                table.touch(key)
+    assert seconds_left(cluster, "values") == 500
+    cluster.client().set_table("values", ttl_seconds=60)
+    cluster.sleep(1)
+    for table in tables:
+        assert table.touch("ann", kvorum.FOREVER)
+        assert seconds_left(cluster, "values") is None
+        assert table.touch("ann")
+        assert seconds_left(cluster, "values") == 60
+
+
+def test_forever_overrides_the_default_and_the_old_lifetime_in_every_write(cluster: Cluster):
+    client = cluster.client()
+    client.create_table("values", resolution="atomic", ttl_seconds=60)
+    table, session = client.table("values", values=kvorum.JSON), client.maps("sessions")["ann"]
+    for write in (
+        lambda: table.set("ann", 1, ttl_seconds=kvorum.FOREVER),
+        lambda: table.add("ann", ttl_seconds=kvorum.FOREVER),
+        lambda: table.update("ann", sum, ttl_seconds=kvorum.FOREVER),
+    ):
+        table.set("ann", 1)
+        write()
+        assert seconds_left(cluster, "values") is None
+    for extend_only in (False, True):
+        session.change({"a": 1}, ttl_seconds=60)
+        session.change({"b": 1}, ttl_seconds=kvorum.FOREVER, extend_only=extend_only)
+        assert seconds_left(cluster, "sessions") is None
 
 
 def test_shortened_lifetime_survives_a_concurrent_removal(cluster: Cluster) -> None:
@@ -112,8 +156,8 @@ def test_shortened_lifetime_survives_a_concurrent_removal(cluster: Cluster) -> N
     left.change({"book": 1, "pen": 1}, ttl_seconds=900)
     cluster.sleep(1)
     cluster.partition("ab", "cd")
-    left.change(ttl_seconds=300)
-    del right["pen"]
+    right.change(ttl_seconds=300)  # A touch needs ``r`` owners, which only this side has.
+    del left["pen"]
     cluster.heal()
     assert left.read() == right.read() == {"book": 1}
     assert 250 < seconds_left(cluster, "carts") <= 300
@@ -152,7 +196,30 @@ def test_command_line_sets_lifetimes(cluster: Cluster, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
-def test_update_keeps_the_lifetime_only_if_asked(cluster: Cluster, resolution) -> None:
+def test_update_keeps_the_lifetime_unless_the_call_or_the_table_has_one(
+    cluster: Cluster, resolution
+) -> None:
+    cluster.client().create_table("values", resolution=resolution)
+    tables = [cluster.client(node).table("values", values=kvorum.JSON) for node in "abcd"]
+    tables[0].update("ann", len, ttl_seconds=500)
+    expires_at = tables[0].get("ann").expires_at
+    assert expires_at is not None
+    cluster.later(100)
+    for table in tables:
+        table.update("ann", len)
+        assert table.get("ann").expires_at == expires_at
+    tables[0].update("ann", len, ttl_seconds=900)
+    assert seconds_left(cluster, "values") == 900
+    cluster.client().set_table("values", ttl_seconds=60)
+    cluster.sleep(1)
+    for table in tables:
+        cluster.later(30)
+        table.update("ann", len)
+        assert seconds_left(cluster, "values") == 60
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_keep_ttl_overrides_the_default_rule(cluster: Cluster, resolution) -> None:
     cluster.client().create_table("values", resolution=resolution)
     table = cluster.client().table("values", values=kvorum.JSON)
     table.update("ann", len, ttl_seconds=500, keep_ttl=True)
@@ -161,7 +228,7 @@ def test_update_keeps_the_lifetime_only_if_asked(cluster: Cluster, resolution) -
     cluster.later(100)
     table.update("ann", len, ttl_seconds=900, keep_ttl=True)
     assert (table.get("ann").value, table.get("ann").expires_at) == (1, expires_at)
-    table.update("ann", len)
+    table.update("ann", len, keep_ttl=False)
     cluster.client().set_table("values", ttl_seconds=60)
     cluster.sleep(1)
     table.update("ann", len, ttl_seconds=900, keep_ttl=True)
@@ -171,6 +238,101 @@ def test_update_keeps_the_lifetime_only_if_asked(cluster: Cluster, resolution) -
 def test_update_keeps_the_longest_lifetime_of_siblings(cluster: Cluster) -> None:
     table = cluster.client().table("default", values=kvorum.JSON)
     for seconds in (100, 500, 300):
-        table.put("ann", seconds, ttl_seconds=seconds)
-    table.update("ann", sum, keep_ttl=True)
+        table.put("ann", seconds, context=None, ttl_seconds=seconds)
+    table.update("ann", sum)
     assert seconds_left(cluster, "default") == 500
+
+
+@pytest.mark.parametrize(("earlier", "later"), [(600, 9000), (9000, 600)])
+def test_later_touch_wins_over_several_concurrent_ones(cluster: Cluster, earlier, later) -> None:
+    left, right = (cluster.client(node).table("default") for node in "ad")
+    left.set("ann", b"1", ttl_seconds=100)
+    cluster.sleep(1)
+    cluster.partition("ab", "cd")
+    for _ in range(3):
+        assert left.touch("ann", earlier, sloppy=True)
+    cluster.sleep(1)
+    assert right.touch("ann", later, sloppy=True)
+    cluster.heal()
+    cluster.later(100)
+    assert later - 200 < seconds_left(cluster, "default") < later
+
+
+@pytest.mark.parametrize("written", [(), (b"2",)], ids=["deleted", "overwritten"])
+def test_later_touch_does_not_undo_a_concurrent_write(cluster: Cluster, written) -> None:
+    left, right = (cluster.client(node).table("default") for node in "ad")
+    left.set("ann", b"1", ttl_seconds=100)
+    cluster.sleep(1)
+    cluster.partition("ab", "cd")
+    left.set("ann", *written) if written else left.delete("ann")
+    cluster.sleep(1)
+    assert right.touch("ann", 9000, sloppy=True)
+    cluster.heal()
+    cluster.later(10)
+    assert left.get("ann").values == right.get("ann").values == written
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+@pytest.mark.parametrize(("touched", "left"), [(9000, 9000), (100, 100), (kvorum.FOREVER, None)])
+def test_update_keeps_the_lifetime_of_a_concurrent_touch(
+    cluster: Cluster, resolution, touched, left
+) -> None:
+    cluster.client().create_table("values", resolution=resolution)
+    worker, web = (cluster.client(node).table("values") for node in "ad")
+    web.set("ann", b"raw", ttl_seconds=500)
+    touches = [touched]
+
+    def scan(values: tuple[bytes, ...]) -> bytes:
+        if touches:
+            assert web.touch("ann", touches.pop())
+        return b"scanned"
+
+    worker.update("ann", scan)
+    assert web.get("ann").values == (b"scanned",)
+    assert seconds_left(cluster, "values") == left
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_update_starts_again_if_the_value_expires_meanwhile(cluster: Cluster, resolution) -> None:
+    cluster.client().create_table("values", resolution=resolution)
+    table = cluster.client().table("values", values=kvorum.JSON)
+    table.set("ann", ["book"], ttl_seconds=1)
+
+    def add_pen(carts: tuple[list[str], ...]) -> list[str]:
+        cluster.sleep(1.1)
+        return [*(carts[0] if carts else []), "pen"]
+
+    assert table.update("ann", add_pen).value == table.get("ann").value == ["pen"]
+
+
+@pytest.mark.parametrize("side", ["ab", "cd"])
+def test_update_of_an_expiring_value_needs_only_w_nodes(cluster: Cluster, side) -> None:
+    table = cluster.client(side[0]).table("default")
+    table.set("ann", b"1", ttl_seconds=500)
+    cluster.sleep(1)
+
+    def split_network(values: tuple[bytes, ...]) -> bytes:
+        cluster.partition("ab", "cd")
+        return b"2"
+
+    table.update("ann", split_network)
+    cluster.heal()
+    cluster.later(100)
+    assert table.get("ann").values == (b"2",)
+    assert 350 < seconds_left(cluster, "default") <= 400
+
+
+@pytest.mark.parametrize("node", "abcd")
+def test_update_follows_a_touch_that_its_coordinator_has_missed(cluster: Cluster, node) -> None:
+    others = "abcd".replace(node, "")
+    worker, web = (cluster.client(one).table("default") for one in (node, others[0]))
+    web.set("ann", b"raw", ttl_seconds=500)
+
+    def scan(values: tuple[bytes, ...]) -> bytes:
+        cluster.partition(node, others)
+        assert web.touch("ann", 9000)
+        cluster.heal()
+        return b"scanned"
+
+    worker.update("ann", scan)
+    assert 8900 < seconds_left(cluster, "default") <= 9000

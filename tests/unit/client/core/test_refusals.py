@@ -16,6 +16,7 @@ from kvorum.errors import (
     OutcomeUnknown,
     Overloaded,
 )
+from kvorum.wire.client_frames import FULL_READ
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TableCreate
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of, only
 
@@ -28,7 +29,7 @@ def test_refused_put_goes_to_the_next_owner_with_a_new_send_time(world: Scripted
     world.now += SECOND // 100
     world.refuse_request(first, request.number, OVERLOADED)
     resent = world.one_asked(second)
-    assert (resent.counter, resent.again) == (request.counter, 0)
+    assert (resent.counter, resent.again) == (request.counter, FULL_READ)
     assert resent.first_sent == request.first_sent + SECOND // 100
     world.confirm(second, resent)
     assert put.outcome().context == b"context"

@@ -117,7 +117,7 @@ def test_change_has_siblings_sort_key_and_a_growing_index(client: Client) -> Non
     table.put("a", "1", sort_key="s")
     with table.follow("copy", timeout_seconds=0) as changes:
         first = next(changes)
-        table.put("a", "2", sort_key="s")
+        table.put("a", "2", context=None, sort_key="s")
         second = next(changes)
     assert (first.key, first.sort_key, first.is_new, first.deleted) == ("a", "s", True, False)
     assert (sorted(second.values), second.is_new) == (["1", "2"], False)

@@ -203,12 +203,12 @@ def test_delete_and_expiry_are_delivered_while_a_replica_cannot_catch_up(cluster
     cluster.sleep(15)
     table.delete("old")
     cluster.later(600)
-    assert table.get("old").may_miss_acknowledged
+    assert cluster._machine("b").process.node.partitions.awaiting
     changes = {change.key: change.deleted for change in table.follow("copy", timeout_seconds=10)}
     assert changes == {"old": True, "new": True}
 
 
-def test_missing_record_is_no_delete_until_the_replicas_have_caught_up(cluster):
+def test_reaped_delete_is_delivered_by_an_owner_that_has_merely_crashed(cluster):
     leave_one_change(client := cluster.client())
     assert by_follow(client) == ["new"]
     table = client.table("items")
@@ -218,8 +218,4 @@ def test_missing_record_is_no_delete_until_the_replicas_have_caught_up(cluster):
     cluster.kill("bc")
     cluster.start("b")
     cluster.sleep(15)
-    changes = table.follow("copy", timeout_seconds=5)
-    with pytest.raises(QuorumNotMet):
-        next(changes)
-    cluster.start("c")
-    assert next(changes).deleted
+    assert next(table.follow("copy", timeout_seconds=5)).deleted

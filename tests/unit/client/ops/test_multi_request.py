@@ -225,19 +225,11 @@ def test_pipeline_window_adapts_to_the_size_of_recent_responses(
     assert len(issued) == expected
 
 
-def test_pipeline_runs_read_before_write_puts_to_the_same_key_in_order() -> None:
-    """Two concurrent read-then-write requests would not see each other, and would
-    create siblings.
-    """
+def test_pipeline_does_not_wait_at_a_repeated_key() -> None:
     items = [("a", b"1"), ("b", b"1"), ("a", b"2"), ("c", b"1")]
     pipeline = Pipeline(puts_of("t", items, flags=READ_FIRST))
-    issued: list[list[tuple[bytes, bytes]]] = []
-    while not pipeline.finished:
-        requests = cast(list[Put], fill(pipeline))
-        issued.append([(put.partition_key, put.value) for put in requests])
-        for request in requests:
-            request.finish(request.result)
-    assert issued == [[(b"a", b"1"), (b"b", b"1")], [(b"a", b"2"), (b"c", b"1")], []]
+    issued = cast(list[Put], fill(pipeline))
+    assert [(put.partition_key.decode(), put.value) for put in issued] == items
 
 
 def test_pipeline_returns_results_in_request_order() -> None:

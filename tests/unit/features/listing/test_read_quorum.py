@@ -149,13 +149,15 @@ def test_listing_with_too_few_owners_fails_unless_the_caller_accepts_that(five_n
 
 
 @both_listings
-def test_listing_warns_if_an_owner_cannot_catch_up(cluster, listed):
+def test_listing_fails_if_an_owner_that_has_lost_records_cannot_catch_up(cluster, listed):
     table = table_at(cluster, "a")
     table.put_many(VALUES, w=3)
     cluster.kill("c")
     node_of(cluster, "b").catch_up.on_record_lost(0)
+    with pytest.raises(QuorumNotMet, match="node c"):
+        listed(table)
     with pytest.warns(IncompleteReadWarning, match="default"):
-        assert listed(table) == KEYS
+        assert listed(table, sloppy=True) == KEYS
 
 
 def test_empty_get_from_fallback_nodes_is_not_taken_for_a_delete(five_nodes, monkeypatch):
@@ -169,12 +171,14 @@ def test_empty_get_from_fallback_nodes_is_not_taken_for_a_delete(five_nodes, mon
         next(listing)
 
 
-def test_range_from_fallback_nodes_warns(five_nodes):
+def test_range_uses_fallback_nodes_only_if_the_caller_accepts_that(five_nodes):
     owners = owners_of(five_nodes, "default", "key-0")
     table = table_at(five_nodes, min(set("abcde") - set(owners)))
     five_nodes.kill(owners)
+    with pytest.raises(QuorumNotMet, match=", ".join(sorted(owners))):
+        list(table.range("key-0"))
     with pytest.warns(IncompleteReadWarning, match="default"):
-        assert list(table.range("key-0")) == []
+        assert list(table.range("key-0", sloppy=True)) == []
 
 
 def test_scan_does_not_count_if_the_partition_moves_away_meanwhile(cluster, monkeypatch):

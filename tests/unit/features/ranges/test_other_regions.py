@@ -24,25 +24,30 @@ def table_at(cluster: Cluster, node: str) -> kvorum.Table:
 
 @pytest.mark.long
 @pytest.mark.parametrize("reverse", [False, True])
-def test_range_query_reads_another_region_when_all_local_owners_are_down(reverse: bool) -> None:
+def test_sloppy_range_reads_another_region_when_all_local_owners_are_down(reverse: bool) -> None:
     with Cluster(nodes=5, regions=("eu", "us")) as cluster:
         owners = fill(cluster)
         cluster.kill("".join(owners))
         for survivor in sorted(set("abcde") - set(owners)):
+            table = table_at(cluster, survivor)
+            with pytest.raises(kvorum.QuorumNotMet):
+                list(table.range("cart", reverse=reverse))
             with pytest.warns(kvorum.IncompleteReadWarning):
-                records = list(table_at(cluster, survivor).range("cart", reverse=reverse))
+                records = list(table.range("cart", reverse=reverse, sloppy=True))
             expected = sorted(RECORDS.items(), reverse=reverse)
             assert [(record.sort_key.decode(), record.value) for record in records] == expected
 
 
 @pytest.mark.long
-def test_listing_reads_another_region_when_all_local_owners_are_down() -> None:
+def test_sloppy_listing_reads_another_region_when_all_local_owners_are_down() -> None:
     with Cluster(nodes=5, regions=("eu", "us")) as cluster:
         owners = fill(cluster)
         cluster.kill("".join(owners))
         survivor = min(set("abcde") - set(owners))
+        with pytest.raises(kvorum.QuorumNotMet):
+            list(table_at(cluster, survivor).keys())
         with pytest.warns(kvorum.IncompleteReadWarning):
-            assert list(table_at(cluster, survivor).keys()) == [b"cart"]
+            assert list(table_at(cluster, survivor).keys(sloppy=True)) == [b"cart"]
 
 
 @pytest.mark.parametrize("seed", range(1, 5))

@@ -3,6 +3,7 @@
 from struct import pack
 
 import pytest
+from msgspec.structs import replace
 
 from kvorum.base.config import NodeConfig
 from kvorum.client.ops.requests import decode_found
@@ -222,7 +223,7 @@ def test_non_owner_coordinates_a_range_read_from_the_owners() -> None:
             assert {*rows[b"00000"].replicas} < {*owners}
 
 
-def test_fallback_nodes_answer_range_queries_from_hints_when_owners_are_down() -> None:
+def test_fallback_nodes_answer_sloppy_ranges_from_hints_when_owners_are_down() -> None:
     cluster = Cluster(5)
     first, *others = cluster[1].owners_of(KEY)
     for owner in others:
@@ -232,13 +233,13 @@ def test_fallback_nodes_answer_range_queries_from_hints_when_owners_are_down() -
         harness.put(KEY, name, sort_key=name, w=2, durability=0)
         cluster.settle()
     harness.client.take()
-    response = read(cluster, first, query(r=2))
+    response = read(cluster, first, replace(query(r=2), sloppy=1))
     assert (sort_keys(response), response.flags & FALLBACK_READ) == (names(3), FALLBACK_READ)
     cluster.stop(first)
     fallback = next(
         member for member in harness.fallbacks_of(KEY) if cluster[member].node.hints.count
     )
-    assert sort_keys(read(cluster, fallback, query(r=1))) == names(3)
+    assert sort_keys(read(cluster, fallback, replace(query(r=1), sloppy=1))) == names(3)
     refused = harness.answer_to(
         RangeQuery(5, DEFAULT_TABLE_ID, KEY, b"", None, False, 9, True, 2, 0), ControlRefused
     )

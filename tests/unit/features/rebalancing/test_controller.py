@@ -12,7 +12,6 @@ from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
 from kvorum.model.cluster.topology import Topology, decode_topology
 from kvorum.model.placement.validate import PlanInvalid
-from kvorum.model.quorum import FIRST_RESOLUTIONS
 from kvorum.wire.messages import ROLE_CONTROL, ControlRefused, Reject
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
@@ -275,10 +274,6 @@ def test_invalid_join_or_member_change_is_rejected_immediately() -> None:
     harness = OneNode(count=4)
     ahead = JoinQuery(1, "z", "127.0.0.1", 7500, wall=harness.env.wall + 100 * SECOND)
     assert_mentions(rejection_text(harness, ahead), "clock of z", "100 s ahead", "of a")
-    # A joining node sends its request through a client of its own release.
-    harness.client.resolutions = FIRST_RESOLUTIONS
-    older = JoinQuery(1, "z", "127.0.0.1", 7500)
-    assert_mentions(rejection_text(harness, older), "z", "too old")
     assert "no member 'z'" in rejection_text(harness, MemberChange(1, "z", "stay"))
 
 

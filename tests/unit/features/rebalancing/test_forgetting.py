@@ -87,7 +87,7 @@ def test_member_stays_until_another_node_can_take_its_replicas() -> None:
 
 def test_two_dead_members_stay_until_one_returns() -> None:
     stage = started("a b c d e forget=5")
-    stage.play("kill d", "kill e", "pass 30s")
+    stage.play("stop d", "kill e", "pass 30s")
     assert members(stage) == "abcde"
     assert_mentions(advice(stage), "Start d, e", "scale back", "--lost")
     stage.play("start d", "pass 20s")
@@ -99,7 +99,33 @@ def test_lost_disk_protects_the_dead_member_across_restarts() -> None:
     stage.play("kill d", "pass 17s", "wipe c", "start c", "pass 15s")
     stage.play(*(f"{action} {name}" for action in ("power", "start") for name in "abc"), "pass 45s")
     assert members(stage) == "abcd"
-    assert_mentions(advice(stage), "c lose its data", "Start d")
+    assert_mentions(advice(stage), "c crash or lose data", "Start d")
+
+
+@pytest.mark.parametrize("fault", ["kill", "power"])
+def test_crash_protects_the_dead_member_after_the_crashed_node_has_left(fault: str) -> None:
+    stage = started("a b c d e forget=20")
+    stage.play("kill d", "pass 15s", f"{fault} e", "start e", "pass 1s")
+    decommission(stage.world, stage.world.machines[5])
+    stage.play("pass 40s")
+    assert members(stage) == "abcd"
+    assert_mentions(advice(stage), "e crash", "Start d")
+
+
+def test_earlier_crash_protects_nobody() -> None:
+    stage = started()
+    stage.play("power c", "start c", "pass 10s", "kill d", "pass 25s")
+    assert members(stage) == "abc"
+
+
+def test_member_that_died_before_the_setting_was_enabled_stays() -> None:
+    stage = started("a b c d forget=0")
+    plan = stage.world.plan
+    stage.play("kill d", "power c", "start c", "pass 5s")
+    plan.config = replace(plan.config, forget_after_s=5)
+    stage.play(*(f"{action} {name}" for name in "abc" for action in ("stop", "start")), "pass 30s")
+    assert members(stage) == "abcd"
+    assert_mentions(advice(stage), "missed a crash", "Start d")
 
 
 def test_disk_that_was_refilled_earlier_protects_nobody() -> None:
@@ -139,6 +165,14 @@ def test_node_without_a_handshake_prevents_forgetting(monkeypatch: pytest.Monkey
     monkeypatch.setattr(features, "handles", lambda member, kind: member != 3)
     stage.play("kill d", "pass 25s")
     assert_mentions(advice(stage), "not connected: c")
+
+
+def test_node_of_the_last_release_prevents_forgetting(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = started()
+    features = stage.world.process(1).node.peer_features
+    monkeypatch.setattr(features, "is_outdated", lambda member: member == 3)
+    stage.play("kill d", "pass 25s")
+    assert_mentions(advice(stage), "not upgraded: c")
 
 
 def test_member_of_another_region_is_forgotten_but_an_unreachable_region_is_not() -> None:

@@ -147,7 +147,7 @@ def test_member_is_not_forgotten_while_a_hint_waits():
         (lambda one: setattr(one.controller.paxos, "disk", "new"), "new topology"),
         (lambda one: setattr(one.node, "me", 9), "new topology"),
         (lambda one: one.store.buffer.fail("the disk is full"), "refuses writes"),
-        (lambda one: one.losses.on_own_loss(), "a lose its data"),
+        (lambda one: one.losses.on_own_loss(), "a crash or lose data"),
         (lambda one: one.gone.clear(), "down"),
     ],
 )
@@ -156,6 +156,15 @@ def test_node_objects_while_its_replicas_are_in_doubt(cause, reason):
     assert not one.response().objection
     cause(one)
     assert_mentions(one.response().objection, reason)
+
+
+def test_corrupt_record_protects_the_dead_member():
+    one = Planner()
+    one.losses.on_probe_interval()
+    assert not one.response().objection
+    one.store.buffer.quarantine_count += 1
+    one.losses.on_probe_interval()
+    assert_mentions(one.response().objection, "a crash or lose data")
 
 
 def test_node_objects_to_another_epoch_and_without_the_setting():

@@ -11,7 +11,7 @@ from kvorum.model.users import OWNER, AccessLevel, key_of, proof_of
 from kvorum.server.tls.certificates import new_cluster, rotated
 from kvorum.wire.messages import Reject
 from kvorum.wire.messages.users import UserAnswer, UserChange
-from tests.support.fakes.secure_node import CERTIFICATE, SECRET, SecureNode
+from tests.support.fakes.secure_node import CERTIFICATE, SALT, SECRET, SecureNode
 
 NEW = b"new secret"
 PROOF = proof_of(key_of(NEW, OWNER, 0), CERTIFICATE)
@@ -47,9 +47,9 @@ def test_old_credentials_can_still_revoke(node: SecureNode) -> None:
 def test_new_credentials_issue_keys_from_the_new_secret(node: SecureNode) -> None:
     node.load_secrets(NEW, SECRET)
     key = node.native(OWNER, key_proof=PROOF).ask(ISSUING[1]).key
-    assert key == key_of(NEW, "operator", 2)
-    administrator = node.native("operator", key=key_of(NEW, "operator", 1))
-    assert administrator.ask(ISSUING[0]).key == key_of(NEW, "spare", 1)
+    assert key == key_of(NEW, "operator", 2, SALT)
+    administrator = node.native("operator", key=key_of(NEW, "operator", 1, SALT))
+    assert administrator.ask(ISSUING[0]).key == key_of(NEW, "spare", 1, SALT)
 
 
 def test_client_with_the_rotated_file_works_at_every_step(node: SecureNode) -> None:
@@ -58,7 +58,7 @@ def test_client_with_the_rotated_file_works_at_every_step(node: SecureNode) -> N
         node.load_secrets(*secrets)
         for number, client in enumerate((early, node.native(OWNER, key_proof=PROOF))):
             name = f"user-{len(secrets)}-{number}"
-            assert client.ask(UserChange(1, name, "add")).key == key_of(NEW, name, 1)
+            assert client.ask(UserChange(1, name, "add")).key == key_of(NEW, name, 1, SALT)
 
 
 def test_proof_for_another_node_is_worthless(node: SecureNode) -> None:

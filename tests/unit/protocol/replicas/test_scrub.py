@@ -14,6 +14,8 @@ from kvorum.protocol.background.scheduler import STEP_UNITS_MAX
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, VERIFICATION_DELAY_MAX_US, Scrub
 from kvorum.storage.engine import EngineFailed, Rows
 from kvorum.storage.flush import drain
+from kvorum.storage.stored_keys import table_key
+from kvorum.storage.table_discovery import CHUNK_ROWS
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 
@@ -52,6 +54,7 @@ class ScrubScenario:
 
     def fail_reads(self, monkeypatch: pytest.MonkeyPatch) -> list[int]:
         """Make all engine scans fail, and return a list that gets one item per attempt."""
+        assert drain(self.harness.store.buffer)  # A scan skips an engine that has no tables.
         attempts: list[int] = []
 
         def scan(lo: bytes, hi: bytes, limit: int, *_: int) -> list[tuple[bytes, bytes]]:
@@ -76,7 +79,7 @@ def test_checkpoint_with_wrong_number_of_leaves_is_ignored() -> None:
     assert scenario.scrub._verified_to == 0
 
 
-@pytest.mark.parametrize("records", [20, 400])
+@pytest.mark.parametrize("records", [2000, 4000])
 def test_restart_after_a_crash_reads_only_the_records_that_recent_writes_replaced(
     records: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,18 +87,21 @@ def test_restart_after_a_crash_reads_only_the_records_that_recent_writes_replace
     assert drain(scenario.harness.store.buffer)
     recent = scenario.harness.hold(b"k3")
     scenario.leaves = bytes(scenario.trees.encoded(0, LEAVES))
-    engine, read = type(scenario.harness.engine), []
+    engine, read, scanned = type(scenario.harness.engine), [], []
     get, scan = engine.get, engine.scan
 
     def watched_scan(*arguments: Any) -> Rows:
         rows = scan(*arguments)
-        read.extend(key for key, _ in rows)
+        scanned.extend(key for key, _ in rows)
         return rows
 
     monkeypatch.setattr(engine, "get", lambda self, key: read.append(key) or get(self, key))
     monkeypatch.setattr(engine, "scan", watched_scan)
     scenario.crash_and_restart()
-    assert [key for key in read if key in scenario.keys] == [recent]
+    places = set(map(table_key, scenario.keys))
+    assert [key for key in read if key in places] == [table_key(recent)]
+    # A start also reads the beginning of each table, to find out whether the table is small.
+    assert len(places.intersection(scanned)) == CHUNK_ROWS
     assert scenario.leaves_are_correct
     assert scenario.harness.node.records.table_stats.records == records
 
@@ -131,7 +137,7 @@ def test_partition_catches_up_again_if_the_recovered_leaves_hid_a_lost_record() 
     scenario = ScrubScenario()
     harness, lost = scenario.harness, scenario.keys[7]
     assert drain(harness.store.buffer)
-    harness.engine.commit([], [lost], [])
+    harness.engine.commit([], [table_key(lost)], [])
     assert scenario.crash_and_restart().leaves_are_correct, "nothing reveals the loss yet"
     assert not harness.node.catch_up.count
     harness.advance(SECOND)

@@ -14,7 +14,7 @@ from kvorum.model.records.record import REPEATABLE, head_of, highest_clock, lww_
 from kvorum.model.records.stored_record import local_dot_of, with_local_dot
 from kvorum.model.records.version_vector import COUNTER_MAX, DotSet, make_dot
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX
+from kvorum.protocol.replicas.version_writer import TOUCHES_UNSEEN_MAX, VERSION_VECTOR_SIZE_MAX
 from tests.support.fakes.replicas import (
     KEY,
     LWW,
@@ -93,11 +93,11 @@ def test_last_write_wins_timestamp_exceeds_those_of_the_record_and_the_context()
     assert replica.version.clock == wall
     replica.environment.wall -= 500
     create_version(replica, table=LWW)
-    assert replica.version.clock == wall + 1
+    assert replica.version.clock == wall + TOUCHES_UNSEEN_MAX + 1
     ahead = context_of_dots(KEY, DotSet(), wall + 9_000)
     create_version(replica, ahead, LWW)
-    assert replica.version.clock == wall + 9_001
-    assert highest_clock(replica.version.record) == wall + 9_001
+    assert replica.version.clock == wall + TOUCHES_UNSEEN_MAX + 9_001
+    assert highest_clock(replica.version.record) == replica.version.clock
 
 
 def test_context_with_timestamp_far_in_the_future_is_rejected() -> None:

@@ -1,15 +1,19 @@
 """Tests the limits that a client request must satisfy before anything is written."""
 
+from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+import kvorum
 from kvorum.base.config import NodeConfig
-from kvorum.errors import BAD_REQUEST, OVERLOADED, TOO_LARGE, UNKNOWN_TABLE
+from kvorum.errors import BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, TOO_LARGE, UNKNOWN_TABLE
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.requests.validation import TTL_MAX_US
+from kvorum.testing import Cluster
 from kvorum.wire.client_frames import (
     ABSOLUTE_EXPIRY,
     GET_HEAD_BYTES,
@@ -21,6 +25,7 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
 from tests.support.fakes.recording import OneNode, Refusal
+from tests.support.members import some_topology
 from tests.support.mentions import assert_mentions
 
 SMALL = NodeConfig(
@@ -198,3 +203,23 @@ def test_put_accepts_an_absolute_expiry_time(left: int) -> None:
     harness.put(ttl=ABSOLUTE_EXPIRY + expiry)
     [value] = split_values(record_of(harness.store.get(harness.key()) or b""))
     assert Value(value).expiry == expiry
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_only_the_write_quorum_of_a_table_is_lowered_to_the_number_of_nodes(nodes: int) -> None:
+    with Cluster(nodes) as cluster, cluster.client() as client:
+        client.create_table("carts", w=3)
+        carts = client.table("carts")
+        assert carts.set("ann", b"book").w == carts.set("ann", b"book", w=nodes).w == nodes
+        for write in (partial(carts.set, "ann", b"pen"), partial(carts.delete, "ann")):
+            with pytest.raises(kvorum.BadRequest, match=f"w={nodes + 1}"):
+                write(w=nodes + 1)
+        assert carts["ann"] == b"book"
+
+
+def test_own_write_quorum_is_refused_until_a_new_node_owns_the_key() -> None:
+    topology = replace(some_topology(2, 3), members=some_topology(3, 3).members)
+    harness = OneNode(topology=topology).connect(2, 3)
+    harness.put(w=3)
+    assert_mentions(refusal_of(harness, QUORUM_NOT_MET), "owners", "moved")
+    assert harness.node.store.get(harness.key()) is None

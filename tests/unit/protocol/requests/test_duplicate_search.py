@@ -12,7 +12,7 @@ from kvorum.wire.client_frames import CHANGE, DEFAULT, READ_FIRST, TOMBSTONE
 from kvorum.wire.framing import LENGTH_BYTES, PUT_OK, UNKNOWN
 from tests.support.fakes.recording import RecordingPort
 
-OPTIONS = SimpleNamespace(w=0, durability=DEFAULT, sloppy=DEFAULT, ttl_seconds=0)
+OPTIONS = SimpleNamespace(w=0, durability=DEFAULT, sloppy=DEFAULT, ttl=0)
 
 
 class Write(RecordingPort):

@@ -79,12 +79,13 @@ def test_hint_whose_log_write_failed_counts_toward_the_quorum_once_it_is_synced(
     scenario.harness.node.when_durable.on_log_refused()
     scenario.harness.disk.free_bytes = 1 << 30
     assert scenario.harness.asked(scenario.other) == []
-    scenario.harness.answers(scenario.owners[0], OK)
+    for owner in scenario.owners[:2]:
+        scenario.harness.answers(owner, OK)
     assert scenario.harness.client.take() == []
     scenario.harness.sync()
     assert {ack.member: ack.level for ack in scenario.stored().acks} == {
         1: "disk",
-        scenario.owners[0]: "os",
+        **dict.fromkeys(scenario.owners[:2], "os"),
     }
 
 

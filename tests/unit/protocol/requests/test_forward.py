@@ -208,7 +208,7 @@ def test_forwarded_request_fails_at_its_deadline(kind: str, sent: bool) -> None:
     getattr(outsider.harness, kind)(key=outsider.key, sloppy=0)
     target = outsider.target
     outsider.harness.advance(DEADLINE_US - 100_000)
-    getattr(outsider.harness, kind)(key=outsider.key, sloppy=0)
+    outsider.harness.put(key=outsider.key, sloppy=0)  # By now, a get would be refused at once.
     outsider.harness.advance(110_000)
     ((_, outcome),) = outsider.harness.client.outcomes()
     assert isinstance(outcome, Unknown if kind == "put" and sent else Refusal)

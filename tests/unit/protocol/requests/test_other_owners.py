@@ -62,6 +62,27 @@ def test_put_is_sent_to_future_owners_but_does_not_wait_for_an_overdue_one() -> 
     assert {ack.member for ack in stored.acks} == {1, 2}
 
 
+@pytest.mark.parametrize("owners_respond", [True, False])
+def test_future_owner_is_reported_as_a_fallback_node_if_it_replaces_an_owner(
+    owners_respond: bool,
+) -> None:
+    scenario = MoveScenario()
+    harness = scenario.harness
+    scenario.reassign(next_owners=(1, 2, 4), fallbacks=())
+    harness.put(w=2, durability=0)
+    harness.end_turn()
+    harness.answers(4, OK)
+    if owners_respond:
+        harness.answers(3, OK)
+    else:
+        link = harness.env.links[2]
+        for batch in link.in_flight:
+            batch.sent_at -= link.latency.timeout
+        link.sweep(harness.env.now)
+    acks = {ack.member: ack.fallback for ack in harness.client.stored().acks}
+    assert acks == ({1: False, 3: False, 4: False} if owners_respond else {1: False, 4: True})
+
+
 @pytest.mark.parametrize("response", [LATER, (OTHER_EPOCH, b"\2\0\0\0"), None])
 def test_put_is_not_resent_to_former_owner_that_became_a_fallback_node(response: Any) -> None:
     """A fallback node accepts only hints, and no hint is needed while all owners respond."""

@@ -7,8 +7,8 @@ from kvorum.client.results import Found, Stored
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, TOO_MANY_SIBLINGS
 from kvorum.model.records.record import lww_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.wire.batch_client import OK, OP_GET
-from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH
+from kvorum.wire.batch_client import OK, OP_GET, RECORD_DAMAGED
+from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, REPORT_READ, TOMBSTONE, TOUCH
 from tests.support import records
 from tests.support.fakes.recording import OneNode, RecordingPort, Refusal, a_record
 from tests.support.fakes.wired_nodes import Cluster
@@ -33,6 +33,23 @@ def test_overwrites_waiting_for_their_preliminary_read_use_bounded_memory() -> N
     assert isinstance(outcome(harness), Stored)
     harness.put(b"b", bytes(70_000), flags=READ_FIRST, w=1, durability=NONE)
     assert harness.client.in_flight == 1
+
+
+@pytest.mark.parametrize("flags", [READ_FIRST, DELETE])
+def test_only_an_overwrite_goes_ahead_if_the_other_replicas_are_damaged(flags: int) -> None:
+    harness = OneNode().connect()
+    value = b"" if flags == DELETE else b"book"
+    harness.put(value=value, flags=flags | REPORT_READ, durability=NONE)
+    for _ in range(2):
+        harness.answers(member_with_pending_read(harness), RECORD_DAMAGED)
+    harness.accepts(2)
+    result = outcome(harness)
+    if flags == DELETE:
+        assert isinstance(result, Refusal)
+        assert result.code == QUORUM_NOT_MET
+    else:
+        assert isinstance(result, Stored)
+        assert result.partial_read
 
 
 def test_delete_is_refused_without_writing_if_its_preliminary_read_fails() -> None:

@@ -26,6 +26,7 @@ from kvorum.wire.batch_client import (
     RECORD,
     RECORD_CATCHING_UP,
     RECORD_DAMAGED,
+    RECORD_INCOMPLETE,
     UNWRITABLE,
     USE_LARGE_CONNECTION,
 )
@@ -141,12 +142,20 @@ def test_malformed_bulk_transfer_is_rejected_entirely() -> None:
     assert harness.store.scan(b"\1", b"\2", 9) == []
 
 
-def test_replica_that_is_catching_up_says_so_when_it_has_no_record() -> None:
+def test_replica_that_has_merely_crashed_is_catching_up_but_not_incomplete() -> None:
+    harness = OneNode().connect()
+    harness.node.catch_up.await_all()
+    assert read(harness) == NO_RECORD_CATCHING_UP
+    receive_put(harness, as_stored_record(OLD))
+    assert read(harness) == RECORD_CATCHING_UP
+
+
+def test_replica_that_has_lost_records_says_so_when_it_has_no_record() -> None:
     """The owner may have lost the record, so the coordinator must query other owners."""
     harness = OneNode()
     partition = harness.ring.partition_of_engine_key(harness.key())
     harness.node.catch_up.on_record_lost(partition)
-    assert read(harness) == NO_RECORD_CATCHING_UP
+    assert read(harness) == RECORD_INCOMPLETE
     assert (harness.node.replica_handler.payload, harness.node.replica_handler.generation) == (
         b"",
         0,
@@ -182,7 +191,7 @@ def test_overwriting_a_corrupt_record_makes_the_replica_catch_up(way: str) -> No
         harness.node.merger.merge_received(harness.key(), as_stored_record(NEW))
     partition = harness.ring.partition_of_engine_key(harness.key())
     assert harness.node.partitions.behind[partition]
-    assert read(harness) == RECORD_CATCHING_UP
+    assert read(harness) == RECORD_INCOMPLETE
     for owner in (2, 3):
         harness.node.catch_up.on_synced(owner, [partition])
     assert read(harness) == RECORD

@@ -37,10 +37,12 @@ from kvorum.wire.batch_client import (
     OVERLOADED,
     RECORD_CATCHING_UP,
     RECORD_DAMAGED,
+    RECORD_INCOMPLETE,
     STALE_GENERATION,
     UNWRITABLE,
     unpack_hint,
 )
+from kvorum.wire.messages.handoff import HintNotice
 from tests.support.fakes.recording import Answer, OneNode, a_record
 from tests.support.members import next_epoch, some_members, some_topology, with_entry
 from tests.support.records import dot, seen_of_dots, value
@@ -57,6 +59,7 @@ ANSWERS: dict[str, Answer] = {
     "crowded": (OVERLOADED, b"no more hints fit here"), "damaged": (RECORD_DAMAGED, b"damaged"),
     "stale": (STALE_GENERATION, pack("<QQ", make_generation(2, 2), FIRST_GENERATION)),
     "garbage": a_record(RECORDS["new"][:-1]), "behind-none": NO_RECORD_CATCHING_UP,
+    "empty": (RECORD_INCOMPLETE, b""),
     **{name: a_record(record) for name, record in RECORDS.items()},
     **{f"behind-{name}": (RECORD_CATCHING_UP, record) for name, record in RECORDS.items()},
 }  # fmt: skip
@@ -108,6 +111,21 @@ class Scene:
     def _behind(self) -> None:
         """Mark the coordinator as catching up, so that it may lack acknowledged writes."""
         self.harness.node.catch_up.await_all()
+
+    def _wiped(self) -> None:
+        """Mark the coordinator as having lost its data."""
+        self.harness.node.catch_up.clear_complete_flags()
+
+    def _hints(self, holder: str, owner: str) -> None:
+        """Let a fallback node announce hints for an owner."""
+        notice = HintNotice(b"a nonce ", 1, [self.members[owner]])
+        self.harness.node.on_control(self.members[holder], notice)
+
+    def _answered(self, record: str) -> None:
+        """Let the one owner that was queried respond with a record. It becomes ``*``."""
+        (member,) = [self.members[name] for name in "bc" if self.harness.asked(self.members[name])]
+        self.members["*"] = member
+        self.harness.answers(member, ANSWERS[record])
 
     def _disk(self, name: str) -> None:
         if name == "a":
@@ -256,7 +274,16 @@ an overdue owner still counts if it responds
 an overdue fallback node is replaced by the next one
     without c; put w=3; silent d; hint e c; ok e; ok b; stored a b e*
 a disconnected fallback node is replaced, and is retried when it reconnects
-    without c; put w=3; lost d; hint e c; back d; hint d c; ok d; ok e; stored a d* e*
+    without c; put w=3; lost d; hint e c; back d; hint d c; ok d; ok e; waits; ok b; stored
+        a b d* e*
+a fallback's ack does not complete the quorum while a second owner is about to respond
+    without c; put; hint d c; ok d; waits; ok b; stored a b d*
+a fallback's ack completes the quorum once the second owner is overdue
+    without c; put; ok d; waits; silent b; stored a d*
+a fallback's ack completes the quorum once the second owner has disconnected
+    without c; put; ok d; waits; lost b; stored a d*
+a fallback's ack completes the quorum if the second owner postpones the write
+    without c; put; ok d; later b; waits; pass 20ms; stored a d*
 two unavailable owners get separate fallback nodes
     without b c; put w=3; asks d e; ok d; waits; ok e; stored a d* e*
 a hint is sent for an owner with a full disk
@@ -351,7 +378,7 @@ an isolated node that is catching up warns that it may miss writes
 a local replica that is catching up counts once no other owner can respond
     holds old; behind; get sloppy=0; new b; waits; lost c; found new a b may-miss
 a get with r=n waits for the other owners before it counts a replica that is catching up
-    holds old; behind; get r=3 sloppy=0; old b; waits; old c; found old a b c may-miss
+    holds old; behind; get r=3 sloppy=0; old b; waits; old c; found old a b c
 an owner that is catching up does not count, and the next owner is queried
     holds old; get; idle c; behind-old b; waits; asks c; new c; found new a c; mends b new
 the record of an owner that is catching up is merged into the result
@@ -374,7 +401,29 @@ if all owners are catching up, they count and the response has a warning
 an owner that is catching up substitutes for one that fails
     holds old; get sloppy=0; behind-new b; waits; damaged c; found new a b may-miss; mends c new
 a get with r=n is refused if an owner is lost while the coordinator is catching up
-    holds old; behind; get r=3 sloppy=0; old b; lost c; refused 1 of r=3 responded
+    holds old; behind; get r=3 sloppy=0; old b; lost c; refused 2 of r=3 responded
+a default get does not ask fallback nodes
+    holds old; without b c; get sloppy=255; idle d e; pass 200ms; refused sloppy_reads
+a default get counts an owner that has merely crashed, and warns if writes are not synced
+    holds old; without c; get sloppy=255; behind-new b; found new a b may-miss
+a default get does not count an owner with a new disk
+    holds old; without c; get sloppy=255; empty b; pass 200ms; refused 1 of r=2 responded
+a default get does not count the coordinator's own new disk
+    wiped; without c; get sloppy=255; old b; pass 200ms; refused 1 of r=2 responded
+owners with new disks count once all owners have responded
+    wiped; get sloppy=255; empty b; waits; old c; found old a b c
+a sloppy get counts an owner with a new disk
+    holds old; without c; get; empty b; found old a b may-miss
+a get reads the hints for a reachable owner before it reads the owners
+    holds old; hints d b; get sloppy=255; asks d; idle b c e; new d; answered old; found new a *
+a get does not wait for the hints of an owner that is down
+    holds old; hints d c; without c; get sloppy=255; idle d; old b; found old a b
+a get continues without a holder of hints that disconnects
+    holds old; hints d b; get sloppy=255; lost d; answered old; found old a *
+a get starts again if hints for an owner are announced before that owner responds
+    holds old; get sloppy=255; hints d b; old b; waits; new d; answered old; found new a *
+a get includes a hint that the coordinator has received while it asked the holder
+    holds old; hints d a; get sloppy=255; holds new; none d; answered old; found new a *
 no fallback node is queried if enough owners are available
     without c; get; asks b; none b; found nothing a b; idle d
 a fallback node counts if owners are missing, and the response says so

@@ -56,7 +56,7 @@ def test_declared_defaults_are_valid_and_match_the_stored_defaults():
 
 
 def test_table_without_extra_options_is_stored_in_format_1():
-    fields = ["carts", b"table id", 2, 2, 0, 1, True, 0, 100, 33 << 20, [0, 0], False]
+    fields = ["carts", b"table id", 2, 2, 0, 2, True, 0, 100, 33 << 20, [0, 0], False]
     assert encode_settings(CARTS) == msgspec.msgpack.encode(fields)
 
 

@@ -11,7 +11,12 @@ from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.table_registry import TableRegistry
-from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableSettings
+from kvorum.model.tables import (
+    DEFAULT_TABLE,
+    DEFAULT_TABLE_ID,
+    TableSettings,
+    without_upgrade_state,
+)
 from kvorum.model.users import AclRegister
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK
@@ -77,7 +82,7 @@ def test_newly_started_node_syncs_tables_before_it_creates_one() -> None:
     assert isinstance(pulled, PushPullResponse)
     harness.node.on_control(2, pulled)
     harness.advance(SECOND)  # The table is new, so the node waits for the members to confirm it.
-    assert pending_response(harness).tables == [settings]
+    assert pending_response(harness).tables == [without_upgrade_state(settings)]
     assert harness.client.in_flight == 0
 
 

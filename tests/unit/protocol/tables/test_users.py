@@ -1,9 +1,12 @@
 """Tests the requests that add, change, list and remove users."""
 
 import pytest
+from msgspec.structs import replace
 
 from kvorum.model.rate_limits import REQUESTS
-from kvorum.model.users import OWNER, AccessLevel, AclRegister, key_of
+from kvorum.model.tables import DEFAULT_TABLE_ID, UPGRADE_PENDING, ExtraOption
+from kvorum.model.users import OWNER, AccessLevel, AclRegister, key_of, salt_in
+from kvorum.protocol.connections import authorization
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.tables import users
 from kvorum.wire.codec import decode_control, encode
@@ -30,10 +33,11 @@ def test_users_survive_a_restart() -> None:
     harness = OneNode(count=1, n=1)
     send_as_owner(harness, UserChange(1, "shop", "add", [("orders*", AccessLevel.WRITE)]))
     harness.sync()
+    salt = salt_in(harness.client.message(UserAnswer).key)
     restarted = harness.restart()
     registers = restarted.node.tables.users.all()
     assert [register.tables for register in registers] == ["", "orders*"]
-    assert registers[0] == AclRegister("shop", "", 1, 1, 1)
+    assert registers[0] == AclRegister("shop", "", 1, 1, 1, salts=((1, salt),))
 
 
 def test_invalid_user_change_is_refused_with_an_explanation() -> None:
@@ -101,9 +105,46 @@ def test_concurrent_key_changes_each_return_their_own_key_unless_it_was_revoked(
         for response in map(decode_control, harness.client.take())
         if isinstance(response, UserAnswer)
     }
+    user = harness.node.tables.users.user("shop")
+    assert user is not None
     assert keys == {
         1: (3, ""),  # Key 1 has already been revoked.
-        2: (2, key_of(b"secret", "shop", 2)),
+        2: (2, key_of(b"secret", "shop", 2, *user.salts_of(2))),
         3: (3, ""),
-        4: (3, key_of(b"secret", "shop", 3)),
+        4: (3, key_of(b"secret", "shop", 3, *user.salts_of(3))),
     }
+
+
+def test_keys_get_a_salt_only_after_the_upgrade_and_the_status_then_says_so() -> None:
+    harness = OneNode(count=1, n=1, durable=False)
+    node = harness.node
+    default = node.registry.live(DEFAULT_TABLE_ID)
+    assert default is not None
+
+    def set_upgrade_pending(value: bool | None, round_number: int) -> None:
+        option = ExtraOption(UPGRADE_PENDING, value, (round_number, 0))
+        node.tables.adopt(replace(default, extra=(option,)))
+
+    set_upgrade_pending(True, 1)
+    old = response_to(harness, UserChange(1, "shop", "add"))
+    assert isinstance(old, UserAnswer)
+    assert (old.key, node.status(0).rollback_limits) == (key_of(b"secret", "shop", 1), [])
+    set_upgrade_pending(None, 2)
+    new = response_to(harness, UserChange(1, "shop", "key"))
+    assert isinstance(new, UserAnswer)
+    assert len(node.status(0).rollback_limits) == 1
+    access = Access(node, (b"secret",), is_required=True)
+    assert access.log_in("shop.1", old.key, "")
+    assert access.log_in("shop.2", new.key, "")
+    assert access.log_in("shop.2", key_of(b"secret", "shop", 2), "") is None
+    assert new.key not in access.redacted(f"no table {new.key}")
+
+
+def test_unknown_signatures_are_remembered_only_up_to_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(authorization, "UNKNOWN_KEYS_MAX", 5)
+    access = Access(OneNode(count=1, n=1).node, (b"secret",), is_required=True)
+    for number in range(20):
+        assert access.authenticate(f"user-{number}.1", lambda key: False, "") is None
+    assert len(access._unknown_keys) == 6

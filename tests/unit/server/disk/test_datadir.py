@@ -27,7 +27,7 @@ from tests.support.requirements import requires
 
 CONFIG = NodeConfig()
 TOPOLOGY = some_topology()
-KEY = b"\1 a key behind the storage's own"
+KEY = b"\2 a key behind the storage's own"
 FULL = os.strerror(errno.ENOSPC)
 
 
@@ -227,19 +227,3 @@ def test_third_party_engines_are_found_through_entry_points(
         engine_registry.find_engine("wrong")
     with pytest.raises(SettingsInvalid, match=r"'stone' is unknown.* lmdb, .*paper"):
         engine_registry.find_engine("stone")
-
-
-def test_new_directory_uses_sqlite_if_lmdb_is_not_installed(tmp_path: Path) -> None:
-    program = """
-import pathlib, sys
-sys.modules["lmdb"] = None
-import kvorum.server.disk.inspect
-from kvorum.base.config import NodeConfig
-from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
-from kvorum.server.disk.datadir import open_data
-member = Member(1, "a", "127.0.0.1", 7400)
-topology = make_topology((member,), 1, 4, bytes(range(ENTROPY_BYTES)))
-open_data(topology, member, pathlib.Path(sys.argv[1]), "", NodeConfig())
-"""
-    subprocess.run([sys.executable, "-c", program, tmp_path], check=True)
-    assert [folder.name for folder in tmp_path.glob("engine*")] == ["engine-sqlite"]

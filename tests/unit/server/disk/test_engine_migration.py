@@ -11,11 +11,11 @@ from kvorum.base.config import NodeConfig
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.server.disk import engine_migration
 from kvorum.server.disk.datadir import OpenedData, open_data
 from kvorum.server.disk.engine_migration import migrate
 from kvorum.server.disk.inspect import inspect_data_dir
 from kvorum.storage.flush import drain
+from kvorum.storage.migrations import chunks
 from tests.support.members import some_topology
 from tests.support.requirements import requires
 
@@ -77,20 +77,20 @@ class Interrupted(Exception):
 def test_interrupted_migration_resumes_unless_the_node_has_run_since(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, runs_between: bool
 ) -> None:
-    monkeypatch.setattr(engine_migration, "ROWS_MAX", 20)
+    monkeypatch.setattr(chunks, "CHUNK_ROWS", 20)
     store_id = fill(tmp_path, "lmdb")
     # This also flushes the write-ahead log into the engine.
     assert_data_intact(tmp_path, "lmdb", store_id)
 
-    def interrupt(after: int) -> Callable[[int, int], None]:
-        def on_progress(copied: int, total: int) -> None:
-            if copied >= after:
+    def interrupt(percent: int) -> Callable[[int, int], None]:
+        def on_progress(done: int, total: int) -> None:
+            if 100 * done >= percent * total:
                 raise Interrupted
 
         return on_progress
 
     with pytest.raises(Interrupted):
-        migrate(tmp_path, "sqlite", CONFIG, interrupt(100))
+        migrate(tmp_path, "sqlite", CONFIG, interrupt(50))
     if runs_between:
         assert_data_intact(tmp_path, "lmdb", store_id)
     moved = migrate(tmp_path, "sqlite", CONFIG, ignore_progress)

@@ -6,6 +6,7 @@ import warnings
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -25,6 +26,7 @@ from kvorum.server.tls.certificates import (
     rotated,
 )
 from kvorum.server.tls.node_identity import Security
+from tests.support.company_ca import replace_file
 
 
 def security_of(folder: Path, name: str, cluster: ClusterFile) -> Security:
@@ -233,3 +235,37 @@ def test_cluster_file_replaced_during_renewal_is_loaded_at_next_check(
     security._check_certificate()
     security._check_certificate()
     assert renewed_keys == [new.users_keys]
+
+
+@pytest.mark.parametrize(
+    ("mode", "is_refused"),
+    [(0o600, False), (0o440, False), (0o644, True), (0o604, True), (0o602, True)],
+)
+def test_node_refuses_a_cluster_file_that_is_open_to_all_users(
+    tmp_path: Path, mode: int, is_refused: bool
+) -> None:
+    file = tmp_path / "cluster.pem"
+    file.write_bytes(new_cluster().encode())
+    file.chmod(mode)
+    if is_refused:
+        with pytest.raises(SettingsInvalid, match=f"chmod o-rwx {file}"):
+            Security(SecureOptions(file), "a", [], plain_too=False)
+    else:
+        assert Security(SecureOptions(file), "a", [], plain_too=False).problem == ""
+
+
+def test_running_node_reports_a_new_cluster_file_that_would_prevent_its_restart(
+    tmp_path: Path,
+) -> None:
+    file, old = tmp_path / "cluster.pem", new_cluster()
+    replace_file(file, old.encode())
+    security = Security(SecureOptions(file), "a", [], plain_too=False)
+    security.driver, security.access = Mock(), Mock()
+    replace_file(file, rotated(old, new_keys=True).encode())
+    file.chmod(0o644)
+    security._check_certificate()
+    assert "chmod" in security.driver.node.handshakes.certificate_problem
+    assert len(security.trust.secrets) == 2  # The rotation is not delayed.
+    file.chmod(0o600)
+    security._check_certificate()
+    assert security.driver.node.handshakes.certificate_problem == ""

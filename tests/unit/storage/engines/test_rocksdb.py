@@ -15,6 +15,7 @@ from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
 from tests.support.requirements import requires
+from tests.support.waiting import wait_until
 
 ROWS = [(b"\x01%04d" % number, Random(number).randbytes(1000)) for number in range(3000)]
 
@@ -95,13 +96,13 @@ def test_engine_can_be_closed_during_a_compaction(engine, tmp_path, monkeypatch)
 
 def test_stalled_write_waits_in_python_so_that_reads_continue(tmp_path, monkeypatch):
     """If the write waited inside RocksDB, it would hold the GIL, and this test would hang."""
-    options = rocksdb._options()
+    options = rocksdb._options(rocksdb.COMPACTION_RUNS)
     options.set_level_zero_file_num_compaction_trigger(2)
     options.set_level_zero_slowdown_writes_trigger(2)
     options.set_level_zero_stop_writes_trigger(2)
     threads = rocksdict.Env()
     options.set_env(threads)
-    monkeypatch.setattr(rocksdb, "_options", lambda: options)
+    monkeypatch.setattr(rocksdb, "_options", lambda _: options)
     read_meanwhile = []
 
     def pause(seconds):
@@ -127,8 +128,8 @@ def test_stalled_write_waits_in_python_so_that_reads_continue(tmp_path, monkeypa
 def test_files_can_move_between_leveled_and_universal_compaction(tmp_path, monkeypatch):
     """Earlier releases use leveled compaction, before an upgrade and after a rollback."""
     leveled = rocksdict.Options(raw_mode=True)
-    for number, options in enumerate((leveled, rocksdb._options(), leveled)):
-        monkeypatch.setattr(rocksdb, "_options", lambda options=options: options)
+    for number, options in enumerate((leveled, rocksdb._options(rocksdb.COMPACTION_RUNS), leveled)):
+        monkeypatch.setattr(rocksdb, "_options", lambda _, options=options: options)
         with closing(RocksdbEngine(str(tmp_path))) as engine:
             engine.commit([], [], ROWS[number:1500:3])
             compact(engine)
@@ -217,3 +218,25 @@ def test_indexes_and_filters_need_the_memory_that_the_manual_states(engine):
     engine.commit([], [], [(b"\7" * 9 + random.randbytes(24), bytes(90)) for _ in range(records)])
     compact(engine)
     assert engine._db.property_int_value("rocksdb.estimate-table-readers-mem") < 1.5 * records
+
+
+def test_small_store_merges_its_runs_earlier_than_a_large_one(tmp_path, monkeypatch):
+    def runs_after(flushes):
+        for _ in range(flushes):
+            engine.commit([], [], ROWS[:100])
+            engine.trim()
+        wait_until(
+            lambda: (
+                not engine._db.property_int_value("rocksdb.num-running-compactions")
+                and len(engine._db.live_files()) < engine._compaction_runs
+            ),
+            "RocksDB is still merging",
+        )
+        return len(engine._db.live_files())
+
+    monkeypatch.setattr(rocksdb, "BUFFERED_BYTES_MAX", 0)
+    with closing(RocksdbEngine(str(tmp_path))) as engine:
+        assert runs_after(rocksdb.SMALL_STORE_RUNS) == 1
+        monkeypatch.setattr(rocksdb, "SMALL_STORE_BYTES", 1000)
+        assert runs_after(rocksdb.COMPACTION_RUNS - 2) == rocksdb.COMPACTION_RUNS - 1
+        assert engine.scan(b"", b"\xff", 1000) == ROWS[:100]

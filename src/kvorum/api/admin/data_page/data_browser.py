@@ -88,7 +88,7 @@ class Records(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class DeleteWish(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of ``POST /api/delete``: a key, and the context of the versions to delete."""
+    """The body of a delete: a key, and the context of the versions or the item to delete."""
 
     table: TableName
     key: Key
@@ -137,7 +137,12 @@ async def show_records(api: "Api", request: Request) -> HttpResponse:
         documents = [_item_document(table, item) for item in items]
     else:
         records = client.table(name).range(
-            key, start=start, end=end, reverse=reverse == 1, limit=limit + 1
+            key,
+            start=start,
+            end=end,
+            reverse=reverse == 1,
+            limit=limit + 1,
+            sloppy=api.sloppy_for(name),
         )
         resolution = api.resolution_of(name)
         read_only = resolution == Resolution.ATOMIC and is_storage_name(name)
@@ -172,7 +177,7 @@ def _item_document(table: ItemTable, item: Item) -> BrowsedRecord:
     attributes = attributes_of(item, [name for name, _ in table.keys])
     return BrowsedRecord(
         sort_key,
-        "",
+        item_browser.context_of(item),
         [value],
         merges=False,
         read_only=True,

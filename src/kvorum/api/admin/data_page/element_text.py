@@ -78,6 +78,11 @@ def change_of(found: Found[bytes], resolution: Resolution, before: bytes, after:
     return removals + b"".join(encode_element_write(b"", element) for element in added)
 
 
+def is_empty(text: bytes, resolution: Resolution) -> bool:
+    """Return whether a JSON text is an empty set or map, or a counter of zero."""
+    return not _parse(text, resolution)
+
+
 def _require_json(found: Found[bytes]) -> None:
     if any(version.content_type for version in live_versions(found)):
         raise BadRequest(_NOT_JSON)

@@ -1,6 +1,7 @@
 """Reads DynamoDB tables for the data page. ``item_editor.py`` changes their items."""
 
 from dataclasses import replace
+from hashlib import blake2b
 from itertools import groupby
 from typing import Any, Final
 
@@ -35,6 +36,11 @@ async def describe(client: AsyncClient, name: str) -> ItemTable:
     """Return the DynamoDB table for a name such as ``dynamodb.carts``. Raises ``UnknownTable``."""
     body = await _run(client, "DescribeKeys", {"TableName": name.removeprefix(PREFIX)})
     return msgspec.json.decode(body, type=ItemTable)
+
+
+def context_of(item: Item) -> str:
+    """Return a digest of an item, by which a delete recognizes the item that the user saw."""
+    return blake2b(msgspec.json.encode(item, order="sorted"), digest_size=16).hexdigest()
 
 
 async def count_keys(
@@ -73,6 +79,8 @@ async def read_items(
         # Remove the byte to get the real key.
         start = after = start[:-1]
     request = table.query_request(key, start, end, reverse) | {"Limit": limit + 2}
+    # Operators edit and delete what the page shows, so it must not show an outdated item.
+    request["ConsistentRead"] = True
     items: list[Item] = []
     while len(items) < limit:
         page = msgspec.json.decode(await _run(client, "Query", request), type=Page)

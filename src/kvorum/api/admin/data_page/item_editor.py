@@ -1,4 +1,4 @@
-"""Opens and saves DynamoDB items for the data page.
+"""Opens, saves and deletes DynamoDB items for the data page.
 
 Items are edited as DynamoDB JSON, in which numbers are strings. An edit is an ``UpdateItem`` of the
 changed attributes, so indexes and streams follow it, and all other attributes stay as they are.
@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Literal
 import msgspec
 
 from kvorum.api.admin.data_page import item_browser
+from kvorum.api.admin.data_page.data_browser import DeleteWish
 from kvorum.api.admin.data_page.element_text import refuse_repeated_names
-from kvorum.api.admin.schemas import Request, TableName, check_shown_size, json_response
+from kvorum.api.admin.schemas import Request, TableName, check_shown_size, decoded, json_response
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.dynamodb import DynamoRequest, Item, ItemTable, body_of
@@ -30,22 +31,20 @@ class ItemWish(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ItemChanged(msgspec.Struct, forbid_unknown_fields=True):
-    """The result of a successful edit of an item."""
+    """The result of a successful edit or delete of an item."""
 
     outcome: Literal["ok"]
     attributes: list[str]  # The attributes that were written or removed.
 
 
-async def item_text(client: AsyncClient, name: str, key: bytes, sort_key: bytes) -> str:
-    """Return an item as indented DynamoDB JSON, with its key attributes first."""
+async def item_text(client: AsyncClient, name: str, key: bytes, sort_key: bytes) -> str | None:
+    """Return an item as indented DynamoDB JSON with its key attributes first, if it exists."""
     table = await item_browser.describe(client, name)
     primary_key = table.key(key, sort_key)
-    request = {"TableName": table.name, "Key": primary_key, "ConsistentRead": True}
-    body = body_of(await client.runtime.run(DynamoRequest("GetItem", request)), table.name)
-    check_shown_size(len(body))
-    item = msgspec.json.decode(body).get("Item")
+    item = await _read(client, table, primary_key)
     if item is None:
-        raise BadRequest("the item does not exist; it may have been deleted in the meantime")
+        return None
+    check_shown_size(len(msgspec.json.encode(item)))
     lines = [
         b"  %b: %b" % (msgspec.json.encode(attribute), msgspec.json.encode(item[attribute]))
         for attribute in (*primary_key, *sorted(item.keys() - primary_key))
@@ -59,14 +58,45 @@ async def change_item(api: "Api", request: Request) -> HttpResponse:
     client = await api.cluster.client(request.credentials)
     table = await item_browser.describe(client, body.table)
     update = _update_request(table, _parse(body.before), _parse(body.after))
-    answer = await client.runtime.run(DynamoRequest("UpdateItem", update, os.urandom(16).hex()))
+    conflict = "another client has deleted the item or changed an edited attribute; open it again"
+    await _write(client, "UpdateItem", update, conflict)
+    return json_response(ItemChanged("ok", list(update["AttributeUpdates"])))
+
+
+async def delete_item(api: "Api", request: Request) -> HttpResponse:
+    """Delete an item, unless it differs from the one that the request's context belongs to."""
+    body: DeleteWish = request.body
+    client = await api.cluster.client(request.credentials)
+    table = await item_browser.describe(client, body.table)
+    key = table.key(
+        decoded(body.key, body.encoding, "key"), decoded(body.sort_key, body.encoding, "sort_key")
+    )
+    item = await _read(client, table, key)
+    conflict = "another client has changed or deleted the item; read it again"
+    if item is None or item_browser.context_of(item) != body.context:
+        raise Conflict(conflict)
+    expected = {name: {"Value": value} for name, value in item.items()}
+    delete = {"TableName": table.name, "Key": key, "Expected": expected}
+    await _write(client, "DeleteItem", delete, conflict)
+    return json_response(ItemChanged("ok", list(item)))
+
+
+async def _read(client: AsyncClient, table: ItemTable, key: Item) -> Item | None:
+    request = {"TableName": table.name, "Key": key, "ConsistentRead": True}
+    body = body_of(await client.runtime.run(DynamoRequest("GetItem", request)), table.name)
+    item: Item | None = msgspec.json.decode(body).get("Item")
+    return item
+
+
+async def _write(
+    client: AsyncClient, operation: str, request: dict[str, Any], conflict: str
+) -> None:
+    """Raise ``Conflict`` with the message ``conflict`` if the request's condition fails."""
+    answer = await client.runtime.run(DynamoRequest(operation, request, os.urandom(16).hex()))
     response = msgspec.json.decode(answer.body)
     if response.get("__type", "").endswith("ConditionalCheckFailedException"):
-        raise Conflict(
-            "another client has deleted the item or changed an edited attribute; open it again"
-        )
-    body_of(answer, table.name)
-    return json_response(ItemChanged("ok", list(update["AttributeUpdates"])))
+        raise Conflict(conflict)
+    body_of(answer, request["TableName"])
 
 
 def _parse(text: str) -> Item:

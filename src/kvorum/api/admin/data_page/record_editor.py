@@ -23,10 +23,10 @@ from kvorum.api.admin.schemas import (
 )
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.openapi_schemas import Bytes, bytes_document
-from kvorum.client.arguments import PutOptions, content_type_bytes, table_name
+from kvorum.client.arguments import CURRENT_VALUES, PutOptions, content_type_bytes, table_name
 from kvorum.client.ops.requests import make_change, make_put
 from kvorum.client.results import live_versions, oldest_first
-from kvorum.errors import BadContext, BadRequest
+from kvorum.errors import BadContext, BadRequest, Conflict
 from kvorum.model.quorum import Resolution
 from kvorum.model.table_options import LONGEST_TTL_US
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
@@ -46,6 +46,7 @@ class EditableValue(msgspec.Struct, forbid_unknown_fields=True):
 class Editable(msgspec.Struct, forbid_unknown_fields=True):
     """A record as an editor needs it."""
 
+    exists: bool  # False if the record was never written, was deleted, or has expired.
     context: str = ""
     values: list[EditableValue] = []  # The oldest value comes first.
     # A set, map, counter or DynamoDB item as JSON text. ``values`` is empty in that case.
@@ -73,29 +74,30 @@ async def open_record(api: "Api", request: Request) -> HttpResponse:
     client = await api.cluster.client(request.credentials)
     if api.means_dynamodb_table(table):
         text = await item_editor.item_text(client, table, key, sort_key)
-        return json_response(Editable(text=text))
-    found = await client.table(table).get(key, sort_key=sort_key)
+        return json_response(Editable(False) if text is None else Editable(True, text=text))
+    found = await client.table(table).get(key, sort_key=sort_key, sloppy=api.sloppy_for(table))
     resolution = api.resolution_of(table)
     if resolution >= Resolution.SET:
         check_shown_size(sum(map(len, found.data)))
-        return json_response(Editable(text=element_text.text_of(found, resolution)))
+        text = element_text.text_of(found, resolution)
+        return json_response(Editable(bool(found.data), text=text))
     check_shown_size(max(map(len, found.data), default=0))
     values = [
         EditableValue(bytes_document(version.value), version.content_type, version.expiry)
         for version in oldest_first(found)
         if version.value is not None
     ]
-    return json_response(Editable(context_text(found.context), values))
+    return json_response(Editable(bool(values), context_text(found.context), values))
 
 
 async def put_value(api: "Api", request: Request) -> HttpResponse:
-    """Write a value that replaces the versions in the request's context."""
+    """Write a value that replaces the versions in the request's context, or the current values."""
     body: PutWish = request.body
     client = await api.cluster.client(request.credentials)
     key = decoded(body.key, body.key_encoding, "key")
     value = decoded(body.value, body.value_encoding, "value")
     sort_key = decoded(body.sort_key, body.key_encoding, "sort_key")
-    context = _context_of(body)
+    context = CURRENT_VALUES if body.context is msgspec.UNSET else _decoded_context(body.context)
     if body.expiry_us is msgspec.UNSET:
         stored = await client.table(body.table).put(
             key,
@@ -120,7 +122,8 @@ async def change_elements(api: "Api", request: Request) -> HttpResponse:
     client = await api.cluster.client(request.credentials)
     key = decoded(body.key, body.encoding, "key")
     sort_key = decoded(body.sort_key, body.encoding, "sort_key")
-    found = await client.table(body.table).get(key, sort_key=sort_key)
+    sloppy = api.sloppy_for(body.table)
+    found = await client.table(body.table).get(key, sort_key=sort_key, sloppy=sloppy)
     resolution = api.resolution_of(body.table)
     if resolution < Resolution.SET:
         raise BadRequest(
@@ -130,6 +133,12 @@ async def change_elements(api: "Api", request: Request) -> HttpResponse:
     change = element_text.change_of(found, resolution, _text(body.before), _text(body.after))
     if not change:
         raise BadRequest("nothing was changed, because the elements are the same as before")
+    if not found.data and not element_text.is_empty(_text(body.before), resolution):
+        # The change alone would bring the record back without its other elements and its lifetime.
+        raise Conflict(
+            f"the {resolution.name.lower()} has been deleted or has expired in the meantime; "
+            "open it again"
+        )
     # Without a time to live, a change would extend the lifetime to the table's default.
     ends = [version.expiry for version in live_versions(found)]
     ttl = ABSOLUTE_EXPIRY + max(ends) if ends and all(ends) else 0
@@ -151,12 +160,10 @@ def _check_expiry(expiry_us: int, ttl_seconds: int | None, now_us: int) -> None:
         raise BadRequest("the value has expired in the meantime; give it a new time to live")
 
 
-def _context_of(body: PutWish) -> bytes | None:
-    if body.context is msgspec.UNSET:
-        return None
-    if not body.context:
+def _decoded_context(text: str) -> bytes:
+    if not text:
         raise BadContext(
             "the context is empty; send the context that a read of this key returned, or "
-            "omit it to write without a context"
+            "omit it to replace the key's current values"
         )
-    return context_from_text(body.context)
+    return context_from_text(text)

@@ -22,7 +22,7 @@ from kvorum.features.follow.feature import Consumers
 from kvorum.features.load.feature import LoadMonitor
 from kvorum.features.load.sizing import FULL, Sizing
 from kvorum.model.cluster.machines import count_sharing_a_machine, machines_of
-from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.tables import is_internal
 from kvorum.protocol.background.share import FULL_SHARE
 from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT
@@ -147,7 +147,7 @@ GAUGES: Final = (
         "partitions_behind",
         "partitions_behind",
         "partitions in which this node is still receiving writes that it missed; until it has "
-        "them, the node does not count toward read quorums in these partitions",
+        "them, reads of these partitions prefer the other owners",
     ),
     Gauge(
         "partitions_led",
@@ -439,6 +439,15 @@ def _incoming_lag(scrape: Scrape) -> Samples:
     return (((region.name,), _lag_seconds(region.incoming_lag)) for region in scrape.status.regions)
 
 
+def _atomic_lag(scrape: Scrape) -> Samples:
+    topology = scrape.node.driver.node.ring.topology
+    primary = region_name(primary_region_of(topology.members, topology.voters))
+    others = scrape.status.regions
+    # The status lists the other regions, so the primary is among them unless this node is in it.
+    known = [region for region in others if region.name == primary] or others
+    return (((region.name,), _lag_seconds(region.atomic_lag)) for region in known)
+
+
 def _lag_seconds(lag: int) -> float:
     """Convert a replication lag to seconds. An unknown lag is reported as infinity."""
     return lag / MICROSECONDS if lag >= 0 else float("inf")
@@ -717,6 +726,14 @@ COMPUTED: Final = (
         ("region",),
         "replication lag from the other region to this node's region; +Inf if unknown",
         _incoming_lag,
+    ),
+    MetricDefinition(
+        "region_atomic_lag_seconds",
+        "gauge",
+        ("region",),
+        "replication lag of atomic and DynamoDB tables between this node's region and the other, "
+        "if one of them is the primary region; +Inf if unknown",
+        _atomic_lag,
     ),
     MetricDefinition(
         "region_kept_bytes",

@@ -11,8 +11,9 @@ from collections.abc import Container, Iterable, Sequence
 import msgspec
 
 from kvorum.api.admin.status.abilities import forbids, restrictions_of
-from kvorum.api.admin.status.fault_tolerance import Tables, is_atomic, tables_without_quorum
+from kvorum.api.admin.status.fault_tolerance import Refusals, Tables, is_atomic, refusals_in
 from kvorum.api.admin.status.network_partitions import NetworkPartitions
+from kvorum.api.admin.status.read_quorums import readers_of
 from kvorum.api.admin.status.region_status import is_fenced
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
@@ -26,7 +27,39 @@ from kvorum.wire.messages import StatusAnswer
 def unavailable_tables(
     topology: Topology, statuses: Statuses, tables: Tables, up: Container[int]
 ) -> dict[str, list[str]]:
-    """Return, by region, the tables that refuse reads or writes for at least some keys.
+    """Return, by region, the tables that refuse reads or writes for at least some keys."""
+    return {
+        region: sorted({*refusals.reads, *refusals.writes})
+        for region, refusals in _refusals_by_region(topology, statuses, tables, up).items()
+    }
+
+
+def unreadable_tables(
+    topology: Topology, statuses: Statuses, tables: Tables, up: Container[int]
+) -> dict[str, list[str]]:
+    """Return, by region, the unavailable tables that still accept writes."""
+    return {
+        region: names
+        for region, refusals in _refusals_by_region(topology, statuses, tables, up).items()
+        if (names := sorted(set(refusals.reads) - set(refusals.writes)))
+    }
+
+
+def unwritable_tables(
+    topology: Topology, statuses: Statuses, tables: Tables, up: Container[int]
+) -> dict[str, list[str]]:
+    """Return, by region, the unavailable tables that still serve reads."""
+    return {
+        region: names
+        for region, refusals in _refusals_by_region(topology, statuses, tables, up).items()
+        if (names := sorted(set(refusals.writes) - set(refusals.reads)))
+    }
+
+
+def _refusals_by_region(
+    topology: Topology, statuses: Statuses, tables: Tables, up: Container[int]
+) -> dict[str, Refusals]:
+    """Return the refusals of each region that has any.
 
     ``up`` has the ids of the members that respond and accept writes. A region in which no node
     responds is left out, because it may still be serving clients behind a network partition.
@@ -37,19 +70,21 @@ def unavailable_tables(
     answers = answers_in(statuses)
     atomic_outage_in = _atomic_outages_by_region(topology, statuses, WRITE) if atomic else {}
     hung = {answer.member for answer in answers.values() if restrictions_of(answer, SYNC)}
+    readers = readers_of(topology, statuses)
     unavailable = {}
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         if not any(member.name in answers for member in view.members):
             continue
-        names = tables_without_quorum(view, others, up)
+        reads, writes = refusals_in(view, others, up, readers)
         # A node whose disk hangs still responds, so no fallback node takes its place.
         syncing = [member.id for member in view.members if member.id not in hung]
         strict = [_without_fallbacks(table) for table in others if hung]
-        names = list({*names, *tables_without_quorum(view, strict, syncing)})
+        writes += refusals_in(view, strict, syncing).writes if strict else []
         if region in atomic_outage_in:
-            names += public_names(atomic)
-        if names:
-            unavailable[region_name(region)] = sorted(names)
+            reads += public_names(atomic)
+            writes += public_names(atomic)
+        if reads or writes:
+            unavailable[region_name(region)] = Refusals(reads, writes)
     return unavailable
 
 

@@ -1,9 +1,9 @@
 """Describes which tables are unavailable now, or would be after one more failure.
 
-A table is available while enough owners of each partition respond. An atomic table needs a
-majority. Other tables need the larger of ``r`` and ``w``, and with a sloppy quorum, fallback nodes
-count toward that number. The responses to a read or write must come from different machines, and if
-a machine has several nodes, the next failure is assumed to take all of them.
+An atomic table needs a majority of each partition's owners. In other tables, a write needs ``w``
+nodes, among which fallback nodes count if the table is sloppy, and ``read_quorums.py`` says what a
+read needs. The responses to a write must come from different machines, and if a machine has several
+nodes, the next failure is assumed to take all of them.
 """
 
 from collections import Counter
@@ -13,6 +13,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvorum.api.admin.json_views import counted
+from kvorum.api.admin.status.read_quorums import (
+    FALLBACKS_MAX,
+    ReadCounts,
+    Readers,
+    can_be_read,
+    expected_read_counts,
+    read_counts,
+)
 from kvorum.client.inspection_results import TableDescription
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.regions import primary_region_of, region_name, views_of
@@ -21,8 +29,6 @@ from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 
-# The maximum number of fallback nodes, which stand in for a partition's unreachable owners.
-FALLBACKS_MAX: Final = 3
 NAMES_MAX: Final = 3
 ALL_AVAILABLE: Final = "All tables remain available."
 
@@ -39,13 +45,20 @@ class Margin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Counts(NamedTuple):
-    """The numbers that decide which quorums a region can reach, in its worst partition."""
+    """The numbers that decide which write quorums a region can reach, in its worst partition."""
 
     copies: int  # The replicas of a partition.
     owners: int  # The available owners.
     nodes: int  # The available nodes, including fallback nodes, that can count toward one quorum.
     # The available owners that can count toward one quorum, which is fewer if they share a machine.
     strict: int
+
+
+class Refusals(NamedTuple):
+    """The names of the tables that refuse the reads, and the writes, of at least some keys."""
+
+    reads: list[str]
+    writes: list[str]
 
 
 def is_atomic(table: TableDescription | TableSettings) -> bool:
@@ -57,29 +70,29 @@ def margin_of(
     tables: Tables,
     up: Container[int],
     has_outage: bool = False,
-    readable: Container[int] = (),
+    readers: Readers | None = None,
 ) -> Margin:
     """Return the fault tolerance, given that the members in ``up`` respond and accept writes.
 
     Each region is evaluated separately. A region without any such member is left out, because it
     may still be working behind a network partition. ``has_outage`` says that atomic tables are
     known to be unavailable (``availability.py``), which can happen although enough nodes are up.
-    ``readable`` has the members that serve reads, such as those with a full disk.
+    ``readers`` serve reads, even with a full disk. They default to the members in ``up``.
     """
-    tables = list(tables)
+    tables, readers = list(tables), readers or Readers(up)
     # Atomic tables depend on the nodes of the primary region only.
     primary = primary_region_of(topology.members, topology.voters)
     others = [table for table in tables if not is_atomic(table)]
     margins = {
         region_name(region): _margin_within(
-            view, tables if region == primary else others, up, has_outage, readable
+            view, tables if region == primary else others, up, has_outage, readers
         )
         for region, view in zip(topology.regions, views_of(topology), strict=True)
-        if any(member.id in up or member.id in readable for member in view.members)
+        if any(member.id in up or member.id in readers.members for member in view.members)
     }
     if len(margins) < 2:
         return next(iter(margins.values()), None) or _margin_within(
-            topology, tables, up, has_outage, readable
+            topology, tables, up, has_outage, readers
         )
     warnings = [
         f"Region {region}: {margin.text}" for region, margin in margins.items() if margin.text
@@ -92,7 +105,7 @@ def _margin_within(
     tables: list[TableDescription | TableSettings],
     up: Container[int],
     has_outage: bool,
-    readable: Container[int],
+    readers: Readers,
 ) -> Margin:
     """Return the fault tolerance of a topology with a single region."""
     members = topology.members
@@ -101,13 +114,22 @@ def _margin_within(
     # Whether the cluster is so small that every node has a replica of every partition.
     everywhere = len(members) <= copies
     lacking = max(topology.n - len(topology.staying), 0)
-    if current_impact := _impact_text(tables, counts, everywhere):
-        if not tables_without_quorum(topology, tables, readable):
+    refusals = refusals_in(topology, tables, up, readers)
+    if current_impact := _impact_text(tables, refusals, everywhere):
+        if not refusals.reads and (has_outage or len(refusals.writes) == len(tables)):
+            # Listings cannot use the fallback nodes that gets may rely on.
+            needed = min(max(table.r for table in tables), copies)
+            kind = "reads" if read_counts(topology, readers).owners >= needed else "gets"
             reads = "other than of atomic tables " if has_outage else ""
             writes = "some writes" if counts.nodes else "writes"
-            current_impact = f"{writes} are refused, but reads {reads}continue"
+            current_impact = f"{writes} are refused, but {kind} {reads}continue"
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
-    next_impact = _impact_text(tables, _counts_without_a_machine(topology, up), everywhere)
+    next_refusals = _refusals(
+        tables,
+        _counts_without_a_machine(topology, up),
+        read_counts(topology, readers, after_a_failure=True),
+    )
+    next_impact = _impact_text(tables, next_refusals, everywhere)
     is_degraded = any(member.id not in up for member in members)
     parts = [ALL_AVAILABLE] if is_degraded and not has_outage else []
     unit = "machine" if len(set(failure_domains(members).values())) < len(members) else "node"
@@ -133,9 +155,13 @@ def _margin_within(
     return Margin(" ".join(filter(None, parts)), lacking)
 
 
-def tables_without_quorum(region: Topology, tables: Tables, up: Container[int]) -> list[str]:
+def refusals_in(
+    region: Topology, tables: Tables, up: Container[int], readers: Readers | None = None
+) -> Refusals:
     """Return the tables that lack a read or write quorum for some keys in one region."""
-    return _lacking_quorum(tables, _available_counts(region, up))
+    readers = readers or Readers(up)
+    voters = _available_counts(region, readers.members).owners
+    return _refusals(tables, _available_counts(region, up), read_counts(region, readers), voters)
 
 
 def _available_counts(region: Topology, up: Container[int]) -> _Counts:
@@ -186,18 +212,28 @@ def _counts_without_a_machine(region: Topology, up: Container[int]) -> _Counts:
     return _Counts(copies, owners, nodes, min(strict, owners))
 
 
-def _lacking_quorum(tables: Tables, counts: _Counts) -> list[str]:
-    """Return the tables that cannot reach a quorum with so few available nodes."""
-    names = []
+def _refusals(
+    tables: Tables, counts: _Counts, reads: ReadCounts, voters: int | None = None
+) -> Refusals:
+    """Return the tables that cannot reach a quorum with so few available nodes.
+
+    ``voters`` is the number of owners that serve reads, if that is more than accept writes.
+    """
+    refusals = Refusals([], [])
     for table in tables:
-        available, needed = counts.strict, min(max(table.r, table.w), counts.copies)
         if is_atomic(table):
             available, needed = counts.owners, counts.copies // 2 + 1
-        elif table.sloppy:
-            available = min(counts.nodes, counts.owners + FALLBACKS_MAX)
+            is_readable = (available if voters is None else voters) >= needed
+        else:
+            available, needed = counts.strict, min(table.w, counts.copies)
+            if table.sloppy:
+                available = min(counts.nodes, counts.owners + FALLBACKS_MAX)
+            is_readable = can_be_read(table, reads, counts.copies)
+        if not is_readable:
+            refusals.reads.append(table.name)
         if available < needed:
-            names.append(table.name)
-    return names
+            refusals.writes.append(table.name)
+    return refusals
 
 
 def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
@@ -222,8 +258,9 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
         placements = {entry.owners for entry in view.partitions}
         spans = [Counter(machine_of[owner] for owner in owners) for owners in placements]
         strict = min([copies, *(len(span) for span in spans if 1 in span.values())]) - 1
-        counts = _Counts(copies, copies - 1, nodes, strict)
-        impacts[region] = _impact_text(served, counts, len(machine_of) <= copies)
+        reads = expected_read_counts(machine_of, up, copies - 1, min(map(len, spans)))
+        refusals = _refusals(served, _Counts(copies, copies - 1, nodes, strict), reads)
+        impacts[region] = _impact_text(served, refusals, len(machine_of) <= copies)
     return impacts
 
 
@@ -235,7 +272,7 @@ def impact_of_stopping(topology: Topology, tables: Tables, members: Sequence[Mem
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         if any(member.region == region for member in members):
             served = [table for table in tables if region == primary or not is_atomic(table)]
-            if impact := _impact_text(served, _available_counts(view, up), everywhere=False):
+            if impact := _impact_text(served, refusals_in(view, served, up), everywhere=False):
                 return impact
     return ""
 
@@ -255,19 +292,34 @@ def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
 
 
 def _impact_text(
-    tables: list[TableDescription | TableSettings], counts: _Counts, everywhere: bool
+    tables: list[TableDescription | TableSettings], refusals: Refusals, everywhere: bool
 ) -> str:
-    """Describe the requests that fail with so few available nodes, or return "" if none do."""
-    names = _lacking_quorum(tables, counts)
-    if not names:
-        return ""
-    if len(names) == len(tables):
-        return (
-            "nothing can be read or written"
-            if everywhere
-            else "some keys cannot be read or written"
-        )
-    return f"{'' if everywhere else 'some '}requests for {tables_text(names)} are refused"
+    """Describe the requests that fail, or return "" if none do."""
+    reads, writes = set(refusals.reads), set(refusals.writes)
+    some = "" if everywhere else "some "
+    clauses = []
+    for names, of_all_tables, of_some_tables in (
+        (
+            [name for name in refusals.reads if name in writes],
+            f"{'nothing can' if everywhere else 'some keys cannot'} be read or written",
+            "requests for {} are refused",
+        ),
+        (
+            [name for name in refusals.reads if name not in writes],
+            f"{some}reads are refused, but writes continue",
+            "reads of {} are refused, but not writes",
+        ),
+        (
+            [name for name in refusals.writes if name not in reads],
+            f"{some}writes are refused, but gets continue",
+            "writes to {} are refused, but not gets",
+        ),
+    ):
+        if names and len(names) == len(tables):
+            return of_all_tables
+        if names:
+            clauses.append(some + of_some_tables.format(tables_text(names)))
+    return "; ".join(clauses)
 
 
 def tables_text(names: list[str]) -> str:
@@ -291,8 +343,11 @@ def _zones_text(
     # are spread evenly over the zones.
     owners = copies - -(-copies // len(zones))
     others = [member.id for member in topology.staying if member.zone != zone]
-    nodes = _quorum_nodes(failure_domains(topology.members), others, copies)
-    impact = _impact_text(tables, _Counts(copies, owners, nodes, owners), everywhere=False)
+    machine_of = failure_domains(topology.members)
+    counts = _Counts(copies, owners, _quorum_nodes(machine_of, others, copies), owners)
+    span = min(copies, len(set(machine_of.values())))
+    reads = expected_read_counts(machine_of, others, owners, span)
+    impact = _impact_text(tables, _refusals(tables, counts, reads), everywhere=False)
     if not impact:
         return ""
     failed = f"zone {zone}" if zone else "one zone"

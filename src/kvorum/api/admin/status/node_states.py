@@ -56,6 +56,7 @@ NOT_SHOWN: Final = (
     "load",
     "non_voting",
     "restrictions",
+    "timed_terms",
 )
 
 
@@ -191,11 +192,28 @@ def damage_text(answer: StatusAnswer, damage: DamageStatus) -> str:
     )
 
 
-def conversion_text(answer: StatusAnswer) -> str:
-    """Describe a node's conversion of its layout, to be shown after the node's name."""
-    text = f"is converting to the {answer.layout} layout: {answer.converted_percent}%"
-    obstacle = answer.conversion_obstacle
-    return f"{text}, paused because {obstacle}" if obstacle else text
+def conversion_notes(statuses: Statuses) -> list[str]:
+    """Describe the nodes that are converting their stores, and those that could not."""
+    answers = answers_in(statuses)
+    converting = {
+        name: percent for answer in answers.values() for name, percent in answer.converting.items()
+    }
+    notes = [
+        f"{name} is converting its store, and starts when it has finished: {percent}%"
+        for name, percent in sorted(converting.items())
+        if name not in answers
+    ]
+    for name, answer in answers.items():
+        # Compatibility with 0.8.0: its obstacles concern a running conversion of the layout.
+        if answer.converted_percent >= 0:
+            notes.append(f"{name} is converting to the {answer.layout} layout")
+        elif answer.layout == "ring":
+            notes.append(f"{name} has the ring layout, which its upgrade will convert")
+        elif answer.conversion_obstacle:
+            notes.append(
+                f"{name} has not moved from LMDB to RocksDB, because {answer.conversion_obstacle}"
+            )
+    return notes
 
 
 def certificate_text(answer: StatusAnswer) -> str:
@@ -252,8 +270,8 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
     ]
     if answer.partitions_coming:
         problems.append(
-            f"is receiving partitions: {answer.partitions_filled:,} of "
-            f"{answer.partitions_coming:,} are complete"
+            f"is receiving partitions ({answer.partitions_coming:,} in transfer), and has "
+            f"{counted(answer.records, 'record')} so far"
         )
     if answer.partitions_kept:
         problems.append(

@@ -5,7 +5,12 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
+from kvorum.api.admin.status.availability import (
+    atomic_outages,
+    unavailable_tables,
+    unreadable_tables,
+    unwritable_tables,
+)
 from kvorum.api.admin.status.backup_status import Restorable, restorable_of
 from kvorum.api.admin.status.blocked_catch_up import current_margin
 from kvorum.api.admin.status.fault_tolerance import Margin, Tables
@@ -26,7 +31,9 @@ from kvorum.api.admin.status.rebalance_progress import Moves, moves_of, moves_te
 from kvorum.api.admin.status.region_status import Region, connectivity_text, regions_of
 from kvorum.api.http.openapi_schemas import No, Yes, either
 from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.client.net.addresses import Address, parse_address
 from kvorum.errors import KvorumError
+from kvorum.model.cluster.host_checks import is_loopback, is_wildcard
 from kvorum.model.cluster.machines import count_sharing_a_machine, machines_by_member
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
@@ -92,6 +99,11 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
     faults: list[str]
     is_cut_off: bool  # The first fault says which machines the node's machine is cut off from.
     is_isolated: bool  # The node is not on the largest side of a network partition.
+    # Whether the node's replicas count as available. A node that has just restarted can be
+    # ``writable`` before it serves its partitions.
+    is_available: bool
+    # The address at which a browser can reach the node's admin port, or empty if there is none.
+    admin_address: str
     writable: bool
     engine: str
     volatile: bool
@@ -117,7 +129,9 @@ class NodeOverview(msgspec.Struct, forbid_unknown_fields=True):
 
 
 # The fields that are copied from the node's status without a change of name.
-_COPIED_FIELDS: Final = {*NodeOverview.__struct_fields__} & {*StatusAnswer.__struct_fields__}
+_COPIED_FIELDS: Final = {*NodeOverview.__struct_fields__} & {*StatusAnswer.__struct_fields__} - {
+    "admin_address"
+}
 
 
 class LastBackups(msgspec.Struct, forbid_unknown_fields=True):
@@ -147,6 +161,8 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
     outages: list[str]  # A sentence for each region in which atomic tables are unavailable.
     # By region, the tables that refuse reads or writes for at least some keys.
     unavailable_tables: dict[str, list[str]]
+    unreadable_tables: dict[str, list[str]]  # Those of them that still accept writes.
+    unwritable_tables: dict[str, list[str]]  # Those of them that still serve reads.
     backup: LastBackups
     restorable: Restorable | None  # None if there is no continuous backup.
     # The state of each other node, according to the failure detector of the node that serves this
@@ -209,6 +225,8 @@ def overview_document(
         regions_text=connectivity_text(regions),
         outages=outages,
         unavailable_tables=unavailable_tables(topology, statuses, tables, up),
+        unreadable_tables=unreadable_tables(topology, statuses, tables, up),
+        unwritable_tables=unwritable_tables(topology, statuses, tables, up),
         backup=last_backups(statuses),
         restorable=restorable_of(statuses),
         believes=beliefs_document(own),
@@ -224,6 +242,8 @@ def overview_document(
                 cut_off[name],
                 blamed.get(name),
                 answer.member in isolated,
+                answer.member in up,
+                _admin_address(topology, answer),
             )
             for name, answer in statuses.items()
         },
@@ -252,6 +272,8 @@ def _node(
     cut_off: list[str],
     split: str | None,
     is_isolated: bool,
+    is_available: bool,
+    admin_address: str,
 ) -> NodeOverview:
     """``split`` is the node's fault if its machine is cut off."""
     first = [split] if split else []
@@ -262,11 +284,24 @@ def _node(
         faults=_shortened(first + faults_of(answer, [*absent, *cut_off])),
         is_cut_off=bool(split),
         is_isolated=is_isolated,
+        is_available=is_available,
+        admin_address=admin_address,
         uptime_us=answer.uptime,
         queued_bytes=sum(peer.queued_bytes for peer in answer.peers),
         clock_offset_us=answer.clock_offset,
         **{name: getattr(answer, name) for name in _COPIED_FIELDS},
     )
+
+
+def _admin_address(topology: Topology, answer: StatusAnswer) -> str:
+    member = topology.named(answer.name)
+    if member is None or not answer.admin_address:
+        return ""
+    stated = parse_address(answer.admin_address)
+    if is_wildcard(stated.host):
+        return str(Address(member.host, stated.port))
+    # A browser would take another machine's loopback address for its own.
+    return "" if is_loopback(stated.host) and not is_loopback(member.host) else str(stated)
 
 
 def _shortened(problems: list[str]) -> list[str]:

@@ -14,7 +14,7 @@ from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.report import PlacementReport, combine_reports, evaluate_placement
@@ -186,7 +186,7 @@ def _is_new(topology: Topology, statuses: Statuses) -> bool:
 
 
 class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The progress of rebalancing, counted in partition replicas. All counts end at 0."""
+    """The progress of rebalancing, in partition replicas and records. All counts end at 0."""
 
     joining: tuple[str, ...]  # Members that do not own a partition yet.
     leaving: tuple[str, ...]
@@ -211,6 +211,9 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     unwritable: tuple[str, ...]
     # Unreachable members without which other nodes cannot finish catching up.
     catch_up_awaits: tuple[str, ...]
+    # Estimates of the records in the replicas in transfer, and of those that have arrived.
+    records_coming: int
+    records_arrived: int
 
 
 def awaited_for_catch_up(topology: Topology, statuses: Statuses) -> list[Member]:
@@ -229,6 +232,14 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
             owned[owner] += 1
     receiving = tuple(name for name, answer in answers.items() if answer.transfer_rate > 0)
     per_replica = average_per_replica(statuses, "records")
+    records_coming = sum(answer.partitions_coming for answer in answers.values()) * per_replica
+    records_lacking = sum(
+        min(
+            _records_to_receive(answer, per_replica),
+            (answer.partitions_coming - answer.partitions_filled) * per_replica,
+        )
+        for answer in answers.values()
+    )
     leaving = [member for member in topology.members if member.state == "leaving"]
     unreachable = [member.id for member in topology.members if member.name not in answers]
     gone = _gone(topology, unreachable)
@@ -275,6 +286,8 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
         ),
         _unwritable_owners(topology, statuses),
         tuple(member.name for member in awaited_for_catch_up(topology, statuses)),
+        round(records_coming),
+        round(records_coming - records_lacking),
     )
 
 
@@ -302,7 +315,13 @@ def moves_text(moves: Moves) -> str:
         )
     if moves.coming:
         replicas = counted(moves.coming, "partition replica")
-        parts.append(f"{moves.filled:,} of {replicas} transferred, {_outlook_text(moves)}")
+        # Most replicas count as filled only at the end of a move, so records show the progress.
+        progress = (
+            f"{moves.records_arrived:,} of about {counted(moves.records_coming, 'record')} in"
+            if moves.records_coming
+            else f"{moves.filled:,} of"
+        )
+        parts.append(f"{progress} {replicas} transferred, {_outlook_text(moves)}")
     if moves.kept:
         parts.append(
             "verifying that the new owners have all data "

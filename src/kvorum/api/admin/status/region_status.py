@@ -6,7 +6,7 @@ import msgspec
 
 from kvorum.api.admin.json_views import counted, duration_text
 from kvorum.api.admin.status.rebalance_progress import rough_duration_text, seconds_to_finish
-from kvorum.api.admin.status.replication_lag import lag_into, last_lag_into
+from kvorum.api.admin.status.replication_lag import atomic_lags_into, lag_into, last_lag_into
 from kvorum.base.durations import DAY_US
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
@@ -40,6 +40,10 @@ class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The replication lag at the time of the last contact with the other regions. Unlike
     # ``behind_us``, it stops growing while those regions are unreachable.
     last_lag_us: int = LAG_UNKNOWN
+    # The same two figures for atomic and DynamoDB tables alone, in a secondary region. They stay
+    # low while one node of the primary region is down.
+    atomic_lag_us: int = LAG_UNKNOWN
+    last_atomic_lag_us: int = LAG_UNKNOWN
 
 
 def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
@@ -103,6 +107,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
         if report.name == region_name(name)
     ]
     lag_us = lag_into(topology, answers, name)
+    atomic_lag_us, last_atomic_lag_us = atomic_lags_into(topology, answers, name)
     return Region(
         name=region_name(name),
         is_home=name == primary_region_of(topology.members, topology.voters),
@@ -114,6 +119,8 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
         kept_bytes=sum(report.kept_bytes for report in reports),
         text=_state_text(topology, statuses, responding, complete) or _lag_text(lag_us),
         last_lag_us=last_lag_into(topology, answers, name),
+        atomic_lag_us=atomic_lag_us,
+        last_atomic_lag_us=last_atomic_lag_us,
     )
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from kvorum.model.cluster.regions import region_name
+from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, StatusAnswer
 
@@ -39,6 +39,23 @@ def last_lag_into(topology: Topology, answers: Answers, target: str) -> int:
         incoming = _reports(topology, answers, target, source)
         lags.append(max((status.last_incoming_lag for status in incoming), default=LAG_UNKNOWN))
     return _largest(lags)
+
+
+def atomic_lags_into(topology: Topology, answers: Answers, target: str) -> tuple[int, int]:
+    """Return the lag and the last known lag of atomic and DynamoDB tables in a secondary region.
+
+    Each report is an upper bound, and a broken link can keep a node from hearing the latest one.
+    The smallest therefore counts.
+    """
+    primary = primary_region_of(topology.members, topology.voters)
+    incoming = list(_reports(topology, answers, target, primary))
+    reports = [*_reports(topology, answers, primary, target), *incoming]
+    lags = [status.atomic_lag for status in reports if status.atomic_lag >= 0]
+    # The last contact of the region is that of the node with the most recent one.
+    heard = [status for status in incoming if status.last_atomic_lag >= 0]
+    contact = min((one.atomic_lag - one.last_atomic_lag for one in heard), default=0)
+    last = min((one.atomic_lag - contact for one in heard), default=LAG_UNKNOWN)
+    return min(lags, default=LAG_UNKNOWN), last
 
 
 def _others(topology: Topology, region: str) -> list[str]:

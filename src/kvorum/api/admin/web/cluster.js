@@ -9,6 +9,7 @@ const HIDDEN_POLL_INTERVAL_MS = 5000;
 const POLL_TIMEOUT_MS = 4000;
 // The tables, the consumers and the history are more expensive for the cluster, and change more slowly.
 const SLOW_DATA_EVERY_POLLS = 10;
+const NODE_LINKS_MAX = 4;
 
 const get = (path, query) => request(path, { query, timeoutMs: POLL_TIMEOUT_MS });
 
@@ -35,7 +36,7 @@ async function poll() {
     state.nextSlowDataPoll = state.polls + SLOW_DATA_EVERY_POLLS;
   }
   renderRepairs(await get("api/repairs"));
-  addEvents(await get("api/events", { after: state.lastEventNumber }));
+  addEvents(await loadNewEvents());
   // This comes last, because the nodes can take a second to count the backlogs.
   if (includesSlowData) await refreshConsumers();
 }
@@ -62,6 +63,29 @@ function describePollError(error) {
   return `${node} ${problem}.${age} Open the admin page of another node to see the current state.`;
 }
 
+/* Links to the admin pages of other nodes. Other machines come first, because this one may be down. */
+function createNodeLinks() {
+  const members = state.overview ? state.topology.members : [];
+  const own = members.find(member => member.name === state.about.node);
+  const sharesOwnMachine = member => member.machine === own?.machine;
+  return members
+    .filter(member => member !== own && statusOf(member).admin_address)
+    .sort((one, other) => sharesOwnMachine(one) - sharesOwnMachine(other))
+    .slice(0, NODE_LINKS_MAX)
+    .map(member => {
+      const href = `${location.protocol}//${statusOf(member).admin_address}/`;
+      return Object.assign(element("a", "", `Node ${member.name}`), { href });
+    });
+}
+
+/* An unchanged message is left alone, so that its links keep the focus. */
+function renderPollError(problem) {
+  const banner = $("poll-error");
+  if ((banner.firstChild?.textContent ?? "") !== problem) banner.replaceChildren(...problem ? [problem, ...createNodeLinks()] : []);
+  banner.hidden = !problem;
+  document.body.classList.toggle("stale", Boolean(problem));
+}
+
 async function pollForever() {
   for (;;) {
     let problem = "";
@@ -70,11 +94,10 @@ async function pollForever() {
     } catch (error) {
       if (!(error instanceof RequestError)) console.error(error);
       problem = describePollError(error);
-      renderHealth("unknown");
+      renderSummaryUnknown();
+      renderNodesUnknown();
     }
-    setText($("poll-error"), problem);
-    $("poll-error").hidden = !problem;
-    document.body.classList.toggle("stale", Boolean(problem));
+    renderPollError(problem);
     await new Promise(resolve => setTimeout(resolve, document.hidden ? HIDDEN_POLL_INTERVAL_MS : POLL_INTERVAL_MS));
   }
 }

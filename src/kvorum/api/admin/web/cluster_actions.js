@@ -157,13 +157,15 @@ function createActionItem({ title, commands }) {
 }
 
 async function copyCommand(code, copyButton) {
+  let isCopied = true;
   try {
     await navigator.clipboard.writeText(code.textContent);
   } catch {
     // Browsers offer the clipboard API only over HTTPS and on localhost.
     getSelection().selectAllChildren(code);
-    document.execCommand("copy");
+    isCopied = document.execCommand("copy");
   }
-  setText(copyButton, "Copied");
-  setTimeout(() => setText(copyButton, "Copy"), 2000);
+  // After a failure the command stays selected, so that the user can copy it with the keyboard.
+  setText(copyButton, isCopied ? "Copied" : "Copy failed");
+  if (isCopied) setTimeout(() => setText(copyButton, "Copy"), 2000);
 }

@@ -27,6 +27,11 @@ function subject(noun, names) {
   return names.length === 1 ? `${noun} ${names[0]} is` : `${noun}s ${formatNames(names)} are`;
 }
 
+/* Returns a list of [key, the items that have this key]. */
+function groupBy(items, keyOf) {
+  return [...new Set(items.map(keyOf))].map(key => [key, items.filter(item => keyOf(item) === key)]);
+}
+
 /* Lets the browser handle input and paint before the caller continues. */
 const yieldToBrowser = () => new Promise(resolve => setTimeout(resolve, 0));
 

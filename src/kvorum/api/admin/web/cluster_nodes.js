@@ -151,6 +151,13 @@ function updateNodeRow(member) {
   if (isExpanded) setText(details, describeNode(node, gossip, owned));
 }
 
+function renderNodesUnknown() {
+  for (const { pill } of nodeTable.rows.values()) {
+    pill.className = "pill unknown";
+    setText(pill, "unknown");
+  }
+}
+
 function describeNode(node, gossip, owned) {
   const facts = [`Owns ${plural(owned, "partition")}.`];
   if (node.answers) {
@@ -183,7 +190,7 @@ async function renderNodes() {
 
 /* Lists the partitions that have unavailable replicas, grouped by the missing nodes and machines. */
 function renderPartitions() {
-  const members = state.topology.members.filter(member => !servesWrites(member));
+  const members = state.topology.members.filter(member => !isAvailable(member));
   const merged = new Set(mergeMachines(members).filter(item => item.noun === "Machine").map(item => item.name));
   const unavailable = new Map(members.map(({ id, name, machine }) => [id, merged.has(machine) ? machine : name]));
   const groups = new Map();

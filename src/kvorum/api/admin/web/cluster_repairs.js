@@ -69,6 +69,17 @@ function describePendingRepairs(repairs) {
   return sentences;
 }
 
+/* A node numbers its events from 1 again when it restarts. The page therefore also requests the
+   last event that it knows. If the node no longer has that event, all of the node's events are new. */
+async function loadNewEvents() {
+  const known = state.lastEvent;
+  if (known) {
+    const [first, ...later] = await get("api/events", { after: known.number - 1 });
+    if (first?.number === known.number && first.at_us === known.at_us) return later;
+  }
+  return get("api/events");
+}
+
 /* Events keep the names that they have in the log, so that users can look them up in the manual. */
 function addEvents(events) {
   const list = $("events");
@@ -83,7 +94,7 @@ function addEvents(events) {
       element("span", "soft", fields.join(", ")),
     );
     list.prepend(item);
-    state.lastEventNumber = event.number;
+    state.lastEvent = event;
   }
   while (list.children.length > EVENTS_MAX) list.lastChild.remove();
   setText($("events-summary"), list.children.length ? `Node ${state.about.node}, newest first` : "No events yet");

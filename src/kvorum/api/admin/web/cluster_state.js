@@ -13,7 +13,8 @@ const state = {
   rates: null,
   // The names of the nodes whose details are expanded.
   expandedNodes: new Set(),
-  lastEventNumber: 0,
+  // The newest event that the page shows.
+  lastEvent: null,
   lastUpdateMs: 0,
   polls: 0,
   nextSlowDataPoll: 0,
@@ -32,7 +33,7 @@ const NODE_STATES = {
 /* A member that has just joined can be in the topology before it is in the overview. */
 const statusOf = member => state.overview.nodes[member.name] ?? { answers: false, state: "joins", problems: [] };
 const needsAttention = node => ["warn", "bad"].includes(NODE_STATES[node.state].severity);
-const servesWrites = member => statusOf(member).writable && !statusOf(member).is_isolated;
+const isAvailable = member => statusOf(member).is_available;
 /* Whether a network partition, which is reported separately, is the member's only fault. */
 const isOnlyCutOff = member => statusOf(member).is_cut_off && statusOf(member).faults.length === 1;
 const hasRegions = () => state.overview.regions.length > 0;
@@ -64,6 +65,13 @@ const inState = (members, nodeState) => mergeMachines(members.filter(member => s
    a network partition, so the page does not report its nodes and replicas as failed. */
 function unreachableRegions() {
   return new Set(state.overview.regions.filter(region => !region.answering).map(region => region.name));
+}
+
+/* Says which requests for an unavailable table are refused in a region. */
+function describeOutage(table, region) {
+  const { unreadable_tables: unreadable, unwritable_tables: unwritable } = state.overview;
+  if (unreadable[region]?.includes(table)) return "unavailable for reads";
+  return unwritable[region]?.includes(table) ? "unavailable for writes" : "unavailable";
 }
 
 /* Returns texts such as "eu and us" for the regions that respond to this page but not to each other. */

@@ -15,8 +15,11 @@ const finding = (severity, text) => ({ severity, text });
 const isLagHigh = region => region.behind_us < 0 || region.behind_us >= LAG_WARNING_US;
 
 function checkTables() {
-  return Object.entries(state.overview.unavailable_tables).map(([region, tables]) =>
-    finding("bad", `${subject("Table", tables)} unavailable${hasRegions() ? ` in region ${region}` : ""}.`));
+  return Object.entries(state.overview.unavailable_tables).flatMap(([region, tables]) => {
+    const where = hasRegions() ? ` in region ${region}` : "";
+    return groupBy(tables, table => describeOutage(table, region))
+      .map(([outage, names]) => finding("bad", `${subject("Table", names)} ${outage}${where}.`));
+  });
 }
 
 function checkNodes() {
@@ -109,16 +112,18 @@ function describeBackup(backup) {
 }
 
 function describeReplicas() {
-  const writable = new Set(state.topology.members.filter(servesWrites).map(member => member.id));
+  const available = new Set(state.topology.members.filter(isAvailable).map(member => member.id));
   let fewest = Infinity;
   let most = 0;
   for (const [, owners] of reachablePartitions()) {
-    fewest = Math.min(fewest, owners.filter(owner => writable.has(owner)).length);
+    fewest = Math.min(fewest, owners.filter(owner => available.has(owner)).length);
     most = Math.max(most, owners.length);
   }
   if (!most) return "";
   const where = unreachableRegions().size ? " in each reachable region" : hasRegions() ? " in each region" : "";
   if (fewest < most) return `Some partitions have ${fewest} of ${plural(most, "replica")} available.`;
+  // A replica that accepts writes may still be unable to vote, for example just after a restart.
+  if (checkTables().length) return "";
   return `Every partition has ${plural(most, "replica")} available${where}.`;
 }
 
@@ -145,6 +150,12 @@ function renderHealth(severity) {
   $("health").className = `pill ${severity}`;
   setText($("health"), HEALTH_LABELS[severity]);
   document.title = `${severity === "good" ? "" : "⚠ "}kvorum${state.about ? `: ${state.about.node}` : ""}`;
+}
+
+function renderSummaryUnknown() {
+  renderHealth("unknown");
+  setText($("headline"), "The current state of the cluster is unknown.");
+  updateList($("summary-details"), []);
 }
 
 function renderSummary() {

@@ -28,8 +28,9 @@ function describeAvailability(table) {
   const regions = Object.entries(state.overview.unavailable_tables)
     .filter(([, names]) => names.includes(table.name))
     .map(([region]) => region);
-  if (!regions.length) return "";
-  return hasRegions() ? `unavailable in ${formatNames(regions)}` : "unavailable";
+  return groupBy(regions, region => describeOutage(table.name, region))
+    .map(([outage, names]) => hasRegions() ? `${outage} in ${formatNames(names)}` : outage)
+    .join("; ");
 }
 
 function formatRecordCount({ records, about }) {

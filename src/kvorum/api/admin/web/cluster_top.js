@@ -17,7 +17,7 @@ function renderTop(report) {
     { text: key.label, className: "text wide" },
     { text: key.table, label: "Table", className: "text wide" },
     ...rateCells(key),
-    numberCell(formatBound(key.error), "Error/s"),
+    numberCell(formatBound(key.error), "Undercount/s"),
   ]));
   updateRows($("top-tables"), report.tables.map(table => [
     { text: table.table, className: "text wide" },
@@ -28,7 +28,7 @@ function renderTop(report) {
   const missing = Object.entries(report.missing);
   const nodes = `${report.reported.length} of ${plural(report.reported.length + missing.length, "node")}`;
   const sentences = [`${formatRate(report.requests / report.seconds)} requests/s on ${nodes} at ${formatTime(Date.now())}.`];
-  if (report.keys.some(key => key.error)) sentences.push("A key's rate can be too low by up to its error, but is never too high.");
+  if (report.keys.some(key => key.error)) sentences.push("A key's rate can be too low by up to its undercount, but is never too high.");
   if (report.unlisted_max) sentences.push(`No other key had more than ${formatBound(report.unlisted_max)} requests/s.`);
   setText($("top-summary"), report.reported.length ? sentences.join(" ") : "No node reported its requests.");
   updateList($("top-problems"), missing.map(([name, reason]) =>

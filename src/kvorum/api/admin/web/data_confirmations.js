@@ -1,6 +1,9 @@
 "use strict";
 /* Asks the user before an unsaved edit, or a change by another client, would be lost. */
 
+// The number of warnings is limited, because a busy record could otherwise never be written.
+const WARNINGS_MAX = 2;
+
 // For the form of each editor: { view, hasInput }. `hasInput` returns whether the user has changed a field.
 const editors = new WeakMap();
 
@@ -12,8 +15,9 @@ function recordName({ table, key, record }) {
   return `${quote(key)}${sortKey} in table "${table.name}"`;
 }
 
-/* Shows a modal dialog, and returns whether the user has chosen `action`. Cancel is the default. */
-async function confirmAction({ title, paragraphs, values = [], action }) {
+/* Shows a modal dialog, and returns whether the user has chosen `action`. Cancel is the default.
+   `content` is a list of elements, and of texts that become paragraphs. */
+async function confirmAction({ title, content, action }) {
   const dialog = element("dialog");
   dialog.setAttribute("aria-label", title);
   const buttons = Object.assign(element("form", "row"), { method: "dialog" });
@@ -21,8 +25,8 @@ async function confirmAction({ title, paragraphs, values = [], action }) {
     Object.assign(element("button", "", "Cancel"), { value: "no", autofocus: true }),
     Object.assign(element("button", "main", action), { value: "yes" }),
   );
-  dialog.append(element("h2", "", title), ...paragraphs.map(text => element("p", "", text)));
-  dialog.append(...values.map(text => element("pre", "", text)), buttons);
+  const parts = content.map(part => typeof part === "string" ? element("p", "", part) : part);
+  dialog.append(element("h2", "", title), ...parts, buttons);
   document.body.appendChild(dialog).showModal();
   await new Promise(resolve => dialog.addEventListener("close", resolve));
   dialog.remove();
@@ -38,7 +42,7 @@ async function mayDiscardEdits(area = document) {
   const unsaved = unsavedEdits(area);
   return !unsaved.length || confirmAction({
     title: "Discard your edit?",
-    paragraphs: unsaved.map(({ view }) => `Your edit of ${recordName(view)} has not been saved.`),
+    content: unsaved.map(({ view }) => `Your edit of ${recordName(view)} has not been saved.`),
     action: "Discard",
   });
 }
@@ -47,29 +51,28 @@ async function mayDiscardEdits(area = document) {
    Returns the state that the write is to be based on, or null if the user cancels.
 
    `read` returns a state like `seen`, and `identify` the part of a state that must be unchanged.
-   `textsOf` returns its values, and `effect` says what the write does to a changed record.
+   `explain` returns the content of the warning for a state: what it is, and what the write makes of it.
 
-   The record can change again while the warning is open, so it is read once more afterwards. The
-   number of warnings is limited, because a busy record could otherwise never be written. */
-async function confirmChanges(view, { seen, read, identify, textsOf, effect, action, warningsMax = 2 }) {
+   The record can change again while the warning is open, so it is read once more afterwards. That is
+   unnecessary if the write `isDifference`, because such a write keeps later changes. */
+async function confirmChanges(view, { seen, read, identify, explain, action, isDifference }) {
   for (let warnings = 0; ; warnings++) {
     let current;
     try {
       current = await read();
     } catch (error) {
       // A cluster can accept writes while it cannot serve reads.
-      const paragraphs = [`It is unknown whether ${recordName(view)} has changed: ${withPeriod(error.message)}`];
-      return await confirmAction({ title: "The record could not be read", paragraphs, action }) ? seen : null;
+      const content = [`It is unknown whether ${recordName(view)} has changed: ${withPeriod(error.message)}`];
+      return await confirmAction({ title: "The record could not be read", content, action }) ? seen : null;
     }
     const isUnchanged = JSON.stringify(identify(current)) === JSON.stringify(identify(seen));
-    if (isUnchanged || warnings === warningsMax) return current;
+    if (isUnchanged || warnings === WARNINGS_MAX) return current;
 
-    const values = textsOf(current).map(text => text.length > VALUE_SHOWN_BYTES ? `${text.slice(0, VALUE_SHOWN_BYTES)}…` : text);
-    const change = values.length ? "has been changed" : "has been deleted or has expired";
-    const paragraphs = [`${recordName(view)} ${change} since you opened it. ${effect}`];
-    if (warnings) paragraphs.push("The record keeps changing. You will not be warned of further changes.");
-    if (values.length) paragraphs.push("It now contains:");
-    if (!await confirmAction({ title: "The record has changed", paragraphs, values, action })) return null;
+    const change = (current.exists ?? exists(current)) ? "has been changed" : "has been deleted or has expired";
+    const content = [`${recordName(view)} ${change} since you opened it.`, ...explain(current)];
+    if (warnings) content.push("The record keeps changing. You will not be warned of further changes.");
+    if (!await confirmAction({ title: "The record has changed", content, action })) return null;
+    if (isDifference) return current;
     seen = current;
   }
 }

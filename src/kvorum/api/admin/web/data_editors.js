@@ -1,7 +1,10 @@
 "use strict";
-/* Edits records and DynamoDB items, and deletes records. See data_records.js for the `view` argument. */
+/* The form and the steps of saving that all editors share, and the deletion of records.
+   See data_listing.js for the `view` argument. */
 
-const CRDT_TYPES = ["map", "set", "counter"];
+const EDITOR_ROWS_MIN = 8;
+// Long lines wrap. This is about the number of characters that fit into a row on a phone.
+const EDITOR_ROW_CHARACTERS = 40;
 
 function labelled(text, field) {
   const label = element("label", "", text);
@@ -9,64 +12,104 @@ function labelled(text, field) {
   return label;
 }
 
-const readEditable = view => request("api/editable", { query: recordQuery(view) });
-
-/* Reads the record for a new editor. Returns null if the user keeps the panel's unsaved edit, or
-   has left the record during the read. */
-async function readForEditor(view) {
-  const editable = await readEditable(view);
-  return isOnScreen(view) && await mayDiscardEdits(view.panel) ? editable : null;
+/* Shows a text from its beginning, in a text area that is high enough. The style sheet limits the height. */
+function fillTextarea(textarea, text) {
+  textarea.value = text;
+  textarea.rows = Math.max(EDITOR_ROWS_MIN, text.split("\n").length + 1, Math.ceil(text.length / EDITOR_ROW_CHARACTERS));
+  textarea.setSelectionRange(0, 0);
+  textarea.scrollTop = 0;
 }
 
-/* Opens an editor in the record's panel. When the form is submitted, `check` goes to confirmChanges,
-   and `save` sends the write for the state that it returns. `reload` then shows the result.
-   Without input from the user, nothing is written unless `savesWithoutInput` is set. */
+const readEditable = view => request("api/editable", { query: recordQuery(view) });
+
+/* Reads the record for a new editor. Returns null if the user keeps an unsaved edit in `area`, or
+   has left the record during the read. */
+async function readForEditor(view, area = view.panel) {
+  const editable = await readEditable(view);
+  return isOnScreen(view) && await mayDiscardEdits(area) ? editable : null;
+}
+
+/* Opens an editor in the record's panel. `seen` is the record as it was read for the editor.
+   Without input from the user, nothing is written unless `savesWithoutInput` is set.
+
+   `planWrite(current, isRetry)` applies the user's input to a state of the record, and throws if the
+   input cannot be saved. `isRetry` says that an earlier save may have been applied. It returns:
+   - `path` and `body`: the request. The body is null if there is nothing to write.
+   - `explanation`: the content of a warning, which shows that state and the result of the request.
+   - `question`: an optional argument for confirmAction, which the user must confirm. */
 function openEditor(view, options) {
-  const { label, textarea, fields = [], saveLabel = "Save", hasInput, savesWithoutInput, check, save } = options;
+  const { seen, label, textarea, fields = [], saveLabel = "Save", hasInput, savesWithoutInput, planWrite } = options;
   const form = element("form", "editor");
   editors.set(form, { view, hasInput });
-  const close = async () => {
-    if (await mayDiscardEdits(view.panel)) form.remove();
-  };
-  const submit = async () => {
-    const current = await confirmChanges(view, { ...check, read: () => readEditable(view), action: "Save anyway" });
-    if (!current || !form.isConnected) return;
-    const { acks } = await save(current);
-    const nodes = acks?.map(ack => `${ack.node} (${ack.level})`).join(", ");
+  let isRetry = false;
+
+  const close = () => {
     form.remove();
+    recoverFocus(focusTarget(view));
+  };
+  const cancel = async () => await mayDiscardEdits(view.panel) && close();
+  const save = async () => {
+    planWrite(seen, isRetry);  // Invalid input is refused before any question.
+    const current = await confirmChanges(view, {
+      seen,
+      read: () => readEditable(view),
+      identify: editable => [editable.exists, editable.values, editable.text],
+      explain: editable => planWrite(editable, isRetry).explanation,
+      action: "Save anyway",
+      isDifference: options.isDifference,
+    });
+    if (!current || !form.isConnected) return;
+    const { path, body, question } = planWrite(current, isRetry);
+    if (body && question && !await confirmAction(question)) return;
+    const response = body && await sendWrite(view, path, body);
+    close();
     try {
-      if (isOnScreen(view)) await (options.reload ?? reloadRecord)(view);
+      updateRecord(view, await readRecord(view));
     } finally {
-      setText($("records-status"), `Saved ${recordName(view)}.${nodes ? ` Acknowledged by ${nodes}.` : ""}`);
+      showNotice(describeSave(view, response));
     }
   };
+
+  const cancelButton = actionButton("Cancel", cancel);
   form.append(element("h3", "", `Editing ${recordName(view)}`), labelled(label, textarea));
-  form.appendChild(element("div", "row")).append(...fields, element("button", "main", saveLabel), button("Cancel", close));
+  form.appendChild(element("div", "row")).append(...fields, element("button", "main", saveLabel), cancelButton);
   form.addEventListener("keydown", event => {
     if (event.key !== "Escape") return;
     event.preventDefault();  // The same key press would otherwise cancel the question.
-    close();
+    cancelButton.click();
   });
-  form.addEventListener("submit", event => {
-    event.preventDefault();
-    reportErrors(async () => {
-      if (!hasInput() && !savesWithoutInput) {
-        setText($("records-status"), "Nothing was changed, so nothing was written.");
-        return form.remove();
-      }
-      form.inert = true;  // Text that is typed during the write would be lost.
-      await submit().finally(() => {
-        form.inert = false;
-        textarea.focus();
-      });
-    });
+  onEvent(form, "submit", async () => {
+    if (!hasInput() && !savesWithoutInput) {
+      showNotice("Nothing was changed, so nothing was written.");
+      return close();
+    }
+    form.inert = true;  // Text that is typed during the write would be lost.
+    try {
+      await save();
+    } catch (error) {
+      isRetry ||= error instanceof UnknownOutcome;
+      if (error instanceof JsonError && error.text === textarea.value) textarea.setSelectionRange(error.offset, error.offset);
+      throw error;
+    } finally {
+      form.inert = false;
+      textarea.focus();
+    }
   });
   textarea.spellcheck = false;
-  setText($("records-status"), "");
   view.panel.replaceChildren(form);
-  textarea.focus();
+  textarea.focus({ preventScroll: true });
+  form.scrollIntoView({ block: "nearest" });
   return form;
 }
+
+function describeSave(view, response) {
+  if (!response) return `Nothing was written, because ${recordName(view)} already contains what you entered.`;
+  const nodes = response.acks?.map(ack => `${ack.node} (${ack.level})`).join(", ");
+  return `Saved ${recordName(view)}.${nodes ? ` Acknowledged by ${nodes}.` : ""}`;
+}
+
+/* The error of a write that may or may not have been applied. */
+class UnknownOutcome extends Error {}
 
 /* Sends a write. If it fails, the error says whether the write may have been applied anyway. */
 async function sendWrite(view, path, body) {
@@ -74,149 +117,34 @@ async function sendWrite(view, path, body) {
     return await request(path, { body });
   } catch (error) {
     const change = `The change of ${recordName(view)}`;
-    if (!error.responded || ["outcome_unknown", "failed"].includes(error.code)) {
-      throw new Error(`${change} may or may not have been applied. Reload the record to check. Cause: ${error.message}`);
+    // Without a code, the connection failed, or the error is from a proxy that may have passed the request on.
+    if (!error.code || ["timeout", "outcome_unknown", "failed"].includes(error.code)) {
+      throw new UnknownOutcome(`${change} may or may not have been applied. Reload the record to check. Cause: ${error.message}`);
     }
     throw new Error(`${change} was not applied: ${error.message}`);
   }
 }
 
-/* Edits a complete value. The write has the context of the values that the user saw, either in the
-   editor or in the warning about a change. */
-async function editValue(view) {
-  const seen = await readForEditor(view);
-  if (!seen) return;
-  const { values } = seen;
-  const query = recordQuery(view);
-
-  const textarea = element("textarea");
-  const encoding = element("select");
-  encoding.append(...Object.keys(VALUE_ENCODINGS).map(name => new Option(name)));
-  const placeholder = values.length ? "never expires" : "table default";
-  const ttl = Object.assign(element("input"), { type: "number", min: 1, placeholder });
-  // The value that is being edited, and what the fields showed for it.
-  let original, shown;
-  const show = value => {
-    encoding.value = losslessEncoding(value);
-    textarea.value = VALUE_ENCODINGS[encoding.value].show(value.text ?? value.base64);
-  };
-  const loadValue = index => {
-    original = values[index] ?? { value: { text: "" }, content_type: "" };
-    show(original.value);
-    ttl.value = original.expiry_us ? secondsUntilUnixMs(original.expiry_us / 1000) : "";
-    shown = { text: textarea.value, encoding: encoding.value, ttl: ttl.value };
-  };
-  const combineLines = () => {
-    const lines = values.flatMap(({ value }) => value.text.split(/\r?\n/));
-    const lineEnd = values.some(({ value }) => value.text.includes("\r\n")) ? "\r\n" : "\n";
-    show({ text: [...new Set(lines)].join(lineEnd) });
-  };
-  const lifetime = () => {
-    if (ttl.value === shown.ttl) return { expiry_us: original.expiry_us };
-    return ttl.value ? { ttl_seconds: Number(ttl.value) } : { expiry_us: 0 };
-  };
-  const entered = () => JSON.stringify([textarea.value, encoding.value, ttl.value]);
-  loadValue(values.length - 1);
-  const initial = entered();
-
-  const form = openEditor(view, {
-    label: "Value",
-    textarea,
-    fields: [labelled("Encoding", encoding), labelled("Time to live in seconds", ttl)],
-    saveLabel: values.length > 1 ? `Replace ${values.length} siblings` : "Save",
-    hasInput: () => entered() !== initial,
-    savesWithoutInput: values.length !== 1,
-    check: {
-      seen,
-      identify: state => state.values,
-      textsOf: state => state.values.map(({ value }) => displayText(value)),
-      effect: "Saving replaces the other change with your value.",
-    },
-    save: ({ context }) => sendWrite(view, "api/key", {
-      table: query.table,
-      key: query.key,
-      sort_key: query.sort_key,
-      key_encoding: "base64",
-      value: VALUE_ENCODINGS[encoding.value].read(textarea.value),
-      value_encoding: VALUE_ENCODINGS[encoding.value].sentAs,
-      context,
-      content_type: original.content_type,
-      ...lifetime(),
-    }),
-  });
-  if (values.length > 1) {
-    // A choice overwrites the fields, so it asks first if the user has typed since the last choice.
-    let chosen = initial;
-    const choice = (text, fill) => button(text, async () => {
-      if (entered() !== chosen && !await mayDiscardEdits(view.panel)) return;
-      fill();
-      chosen = entered();
-    });
-    const choices = element("div", "row");
-    choices.append(...values.map((_, index) => choice(`Use value ${index + 1}`, () => loadValue(index))));
-    if (values.every(({ value }) => "text" in value)) {
-      choices.append(choice("Combine the lines of all values", combineLines));
-    }
-    form.firstChild.after(choices);
-  }
-}
-
-/* Edits a record as JSON. The node applies only the difference between the old and the new JSON, so
-   that concurrent changes by other clients are kept. The page never parses the JSON, because
-   JavaScript would round large numbers. */
-async function editJson(view, { label, effect, path, target, reload }) {
-  const seen = await readForEditor(view);
-  if (!seen) return;
-  const textarea = element("textarea");
-  textarea.value = seen.text;
-  openEditor(view, {
-    label,
-    textarea,
-    hasInput: () => textarea.value !== seen.text,
-    check: { seen, identify: state => state.text, textsOf: state => [state.text], effect, warningsMax: 1 },
-    save: () => sendWrite(view, path, { ...target, before: seen.text, after: textarea.value }),
-    reload,
-  });
-}
-
-function editCrdt(view) {
-  const { resolution } = view.table;
-  const effect = resolution === "counter"
-    ? "Saving adds the difference between the number that you opened and the number that you entered."
-    : "Saving writes the elements that you edited, and keeps all others as they are now.";
-  return editJson(view, { label: `The ${resolution} as JSON`, effect, path: "api/elements", target: recordQuery(view) });
-}
-
-function editItem(view) {
-  return editJson(view, {
-    label: "The item as DynamoDB JSON",
-    effect: "Saving writes only the attributes that you edited, and fails if one of those has changed.",
-    path: "api/item",
-    target: { table: view.table.name },
-    reload: () => loadRecords({ append: false }),
-  });
-}
-
 async function deleteRecord(view) {
-  const paragraphs = [`${recordName(view)} will be deleted. This cannot be undone.`];
-  if (unsavedEdits(view.item).length) paragraphs.push("Your unsaved edit of it will be discarded.");
-  if (!await confirmAction({ title: "Delete this record?", paragraphs, action: "Delete" })) return;
+  const { table } = view;
+  const content = [`${recordName(view)} will be deleted. This cannot be undone.`];
+  if (unsavedEdits(view.panel).length) content.push("Your unsaved edit of it will be discarded.");
+  if (!await confirmAction({ title: `Delete this ${recordNoun(table)}?`, content, action: "Delete" })) return;
 
   const current = await confirmChanges(view, {
     seen: view.record,
-    read: async () => await readRecord(view) ?? { values: [] },
+    read: () => readRecord(view),
     // The context reveals a change beyond the beginning of a long value.
     identify: record => [record.context, record.values],
-    textsOf: record => record.values.map(({ value }) => displayText(value)),
-    effect: "Deleting removes whatever it contains now.",
+    explain: record => exists(record)
+      ? ["Deleting removes what it contains now:", ...record.values.map(value => createValue(table, value))]
+      : [],
     action: "Delete anyway",
   });
-  if (!current) {
-    if (isOnScreen(view) && !unsavedEdits(view.item).length) await reloadRecord(view);
-    return;
-  }
-  const exists = current.values.length > 0;
-  if (exists) await sendWrite(view, "api/delete", { ...recordQuery(view), context: current.context });
-  view.item.remove();
-  setText($("records-status"), exists ? `Deleted ${recordName(view)}.` : `${recordName(view)} was already gone.`);
+  if (!current) return updateRecord(view, await readRecord(view));
+  const path = table.isDynamoDb ? "api/item/delete" : "api/delete";
+  if (exists(current)) await sendWrite(view, path, { ...recordQuery(view), context: current.context });
+  view.panel.replaceChildren();
+  updateRecord(view, emptyRecord(view.record.sort_key));
+  showNotice(exists(current) ? `Deleted ${recordName(view)}.` : `${recordName(view)} was already gone.`);
 }

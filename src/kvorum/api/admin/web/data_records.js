@@ -1,10 +1,8 @@
 "use strict";
-/* Shows one record of a native table, with its values and its replicas.
+/* Shows one record of a native table, with its values and its replicas. See data_listing.js for the
+   `view` argument. */
 
-   The functions here and in data_editors.js take a `view`: { table, key, record, item, panel }.
-   `item` is the record's list item, and `panel` is the area in it for an editor or the replicas.
-   The view of a DynamoDB item has the `selection` that it belongs to instead of a list item. */
-
+const CRDT_TYPES = ["map", "set", "counter"];
 // The API returns only the beginning of longer values (VALUE_SHOWN_BYTES).
 const VALUE_SHOWN_BYTES = 4096;
 const REPLICA_VALUE_CHARACTERS = 60;
@@ -25,17 +23,17 @@ const DURABILITY_LABELS = {
   "unknown": "durability unknown",
 };
 
-const isOnScreen = view => view.item ? view.item.isConnected : view.selection === state.selection;
-
 /* Returns the request parameters that identify a record. */
 function recordQuery({ table, key, record }) {
   return { table: table.name, key: toBase64(key), sort_key: toBase64(record.sort_key), encoding: "base64" };
 }
 
-function createRecordItem(table, key, record) {
+const editRecord = view => CRDT_TYPES.includes(view.table.resolution) ? editCrdt(view) : editValue(view);
+
+function renderRecord(view) {
+  const { table, record, item } = view;
   const { values } = record;
-  const item = element("li");
-  const view = { table, key, record, item, panel: element("div") };
+  item.replaceChildren();
   const sortKey = displayText(record.sort_key);
   if (sortKey) item.append(element("h3", "", sortKey));
   if (values.length > 1) {
@@ -44,16 +42,14 @@ function createRecordItem(table, key, record) {
     item.append(element("p", "warn small", text));
   }
   item.appendChild(element("div", "siblings")).append(...values.map(value => createValue(table, value)));
-  if (record.read_only || table.readOnly) return item;
+  if (record.read_only || table.readOnly) return;
 
-  const actionButton = (text, action) => button(text, () => reportErrors(() => action(view)));
   const editLabel = values.length > 1 ? "Merge" : values.length ? "Edit" : "Add a value";
   const buttons = item.appendChild(element("div", "row"));
-  buttons.append(actionButton(editLabel, CRDT_TYPES.includes(table.resolution) ? editCrdt : editValue));
-  buttons.append(actionButton("Show replicas", showReplicas));
-  if (values.length) buttons.append(actionButton("Delete…", deleteRecord));
+  buttons.append(actionButton(editLabel, () => editRecord(view)));
+  buttons.append(actionButton("Show replicas", () => showReplicas(view)));
+  if (values.length) buttons.append(actionButton("Delete…", () => deleteRecord(view)));
   item.append(view.panel);
-  return item;
 }
 
 function createValue(table, value) {
@@ -62,26 +58,13 @@ function createValue(table, value) {
   // Atomic tables store a Raft log index instead of the time of the write.
   if (table.resolution !== "atomic") notes.push(`written ${value.written_at.slice(0, 19)} UTC`);
   if (value.expires_at) notes.push(`expires in ${formatDuration(secondsUntil(value.expires_at))}`);
+  return createValueBox(value.value, notes);
+}
+
+function createValueBox(bytes, notes) {
   const box = element("div");
-  box.append(element("pre", "", formatValue(value.value)), element("p", "soft small", notes.join(", ")));
+  box.append(element("pre", "", formatValue(bytes)), element("p", "soft small", notes.filter(Boolean).join(", ")));
   return box;
-}
-
-/* Returns the current state of a record, or undefined if it has no value. */
-async function readRecord({ table, key, record }) {
-  const end = nextSortKey(record.sort_key);
-  const query = { table: table.name, key: toBase64(key), encoding: "base64", end, limit: 1 };
-  const start = toBase64(record.sort_key);
-  const { records } = await request("api/records", { query: start ? { ...query, start } : query });
-  return records[0];
-}
-
-/* Reads a record again and replaces its list item. Returns the new item. */
-async function reloadRecord(view) {
-  const record = await readRecord(view) ?? { sort_key: view.record.sort_key, values: [] };
-  const replacement = createRecordItem(view.table, view.key, record);
-  view.item.replaceWith(replacement);
-  return replacement;
 }
 
 async function showReplicas(view) {

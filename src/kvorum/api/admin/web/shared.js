@@ -75,13 +75,15 @@ function formatBytes(bytes) {
   return `${bytes < 10 && bytes % 1 ? bytes.toFixed(1) : Math.round(bytes)} ${units[0]}`;
 }
 
+/* Returns the largest unit of a duration, and the next one unless it is zero. */
 function formatDuration(seconds) {
   const minutes = Math.floor(seconds / 60);
   const hours = Math.floor(minutes / 60);
+  const rest = (count, unit) => count ? ` ${count} ${unit}` : "";
   if (!minutes) return `${Math.floor(seconds)} s`;
-  if (!hours) return `${minutes} min`;
-  if (hours >= 48) return plural(Math.floor(hours / 24), "day");
-  return minutes % 60 ? `${hours} h ${minutes % 60} min` : `${hours} h`;
+  if (!hours) return `${minutes} min${rest(Math.floor(seconds % 60), "s")}`;
+  if (hours < 48) return `${hours} h${rest(minutes % 60, "min")}`;
+  return `${plural(Math.floor(hours / 24), "day")}${rest(hours % 24, "h")}`;
 }
 
 /* Turns a message from the API into a sentence. */

@@ -14,11 +14,7 @@ from kvorum.api.dynamodb.expressions.parser import (
 from kvorum.api.dynamodb.expressions.placeholders import Placeholders, invalid_expression
 from kvorum.api.dynamodb.schema.attribute_values import Item, Value, type_of
 from kvorum.api.dynamodb.schema.key_encoding import KeySchema, key_bytes
-from kvorum.api.dynamodb.store.index_maintenance import (
-    ATTRIBUTE_END,
-    SORT_KEY_PREFIX_BYTES,
-    escaped,
-)
+from kvorum.api.dynamodb.store.index_maintenance import ATTRIBUTE_END, escaped
 
 _MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
@@ -44,11 +40,7 @@ class KeyRange(NamedTuple):
         return self._bounds(schema.ranges[0].name) if schema.ranges else (b"", None)
 
     def entries(self, schema: KeySchema) -> tuple[bytes, bytes | None]:
-        """Return the range as encoded sort keys of index entries. An end of None means unbounded.
-
-        Index entries store only a prefix of long sort keys, so the returned range may include
-        entries that do not match.
-        """
+        """Return the range as sort keys of ``index_position``. An end of None means unbounded."""
         if len(schema.ranges) == len(self.equal):
             return b"", None
         parts = zip(schema.ranges, self.equal, strict=False)
@@ -61,9 +53,7 @@ class KeyRange(NamedTuple):
         first, end = self._bounds(schema.ranges[len(self.equal)].name)
         low = before + escaped(first)
         high = end_of_prefix(before) if end is None else before + escaped(end)
-        if high is not None and len(high) > SORT_KEY_PREFIX_BYTES:
-            high = end_of_prefix(high[:SORT_KEY_PREFIX_BYTES])
-        return low[:SORT_KEY_PREFIX_BYTES], high
+        return low, high
 
     def _bounds(self, name: str) -> tuple[bytes, bytes | None]:
         if self.prefix is not None:

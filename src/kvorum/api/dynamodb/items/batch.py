@@ -8,7 +8,7 @@ has achieved nothing therefore fails with an error, which makes SDKs back off an
 from collections import deque
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -19,6 +19,7 @@ from kvorum.api.dynamodb.items.operations import (
     check_kinds,
     check_read,
     check_size,
+    copied_write_of,
     read_item,
     write_of,
 )
@@ -33,6 +34,7 @@ from kvorum.api.dynamodb.schema.request_types import (
     BatchWriteItem,
     DeleteItem,
     KeysAndAttributes,
+    Name,
     PutItem,
     WriteRequest,
 )
@@ -48,6 +50,7 @@ from kvorum.api.dynamodb.store.consumed_capacity import (
 from kvorum.api.dynamodb.store.late_writes import outwait_writes_in_doubt, set_write_deadline
 from kvorum.api.dynamodb.store.pending_write import ItemWrite
 from kvorum.api.dynamodb.store.writes import write_all
+from kvorum.model.dynamodb_names import COPY_HEADER, COPY_WRITES_MAX
 from kvorum.model.users import AccessLevel
 
 GETS_MAX: Final = 100
@@ -55,6 +58,14 @@ WRITES_MAX: Final = 25
 RESPONSE_BYTES_MAX: Final = 16 << 20
 WRITE_CHUNK_BYTES: Final = 1 << 20  # The total size in bytes of the writes that are sent together.
 DUPLICATES: Final = "Provided list of item keys contains duplicates"
+
+
+class _CopiedItems(BatchWriteItem):
+    """A BatchWriteItem with ``COPY_HEADER``, which can have more than 25 writes for a table."""
+
+    request_items: dict[Name, Annotated[list[WriteRequest], msgspec.Meta(min_length=1)]] = (
+        msgspec.field(default_factory=dict)
+    )
 
 
 def batch_get_item(call: ApiCall) -> Steps[bytes]:
@@ -194,7 +205,8 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
     """Handle BatchWriteItem."""
     call.is_batch = True
     body = call.body
-    request = yield from call.compute(body, partial(checked_writes, body))
+    is_copy = bool(call.client.header(COPY_HEADER))
+    request = yield from call.compute(body, partial(checked_writes, body, is_copy))
     totals = CapacityTotals(
         request.request_items,
         request.return_consumed_capacity,
@@ -208,7 +220,7 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
         tables[name] = yield from call.api.catalog.find(call, name, AccessLevel.WRITE)
 
     def orders() -> list[ItemWrite]:
-        return [item_write(tables[name], write, totals.options) for name, write in requested]
+        return [item_write(tables[name], one, totals.options, is_copy) for name, one in requested]
 
     item_writes = yield from call.compute(body, orders)
     if len({(entry.table.id, entry.storage_key) for entry in item_writes}) < len(item_writes):
@@ -266,12 +278,13 @@ def _next_writes(writes: list[ItemWrite]) -> list[ItemWrite]:
     return writes
 
 
-def checked_writes(body: bytes) -> BatchWriteItem:
+def checked_writes(body: bytes, is_copy: bool = False) -> BatchWriteItem:
     """Validate a BatchWriteItem as far as possible without its tables."""
-    request = decode(BatchWriteItem, body)
+    request: BatchWriteItem = decode(_CopiedItems if is_copy else BatchWriteItem, body)
+    limit = COPY_WRITES_MAX if is_copy else WRITES_MAX
     if not request.request_items:
         raise invalid("The requestItems parameter is required for BatchWriteItem")
-    if sum([len(table_writes) for table_writes in request.request_items.values()]) > WRITES_MAX:
+    if sum([len(table_writes) for table_writes in request.request_items.values()]) > limit:
         raise invalid("Too many items requested for the BatchWriteItem call")
     for writes in request.request_items.values():
         for write in writes:
@@ -290,7 +303,9 @@ def _check_write(write: WriteRequest, size: int) -> None:
         checked_item(write.delete_request.key)
 
 
-def item_write(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
+def item_write(
+    table: DynamoTable, write: WriteRequest, options: dict[str, Any], is_copy: bool = False
+) -> ItemWrite:
     """Convert one write of a batch to the request for the item's Raft leader."""
     if write.delete_request is not None:
         delete = DeleteItem(table_name=table.name, key=write.delete_request.key, **options)
@@ -300,7 +315,8 @@ def item_write(table: DynamoTable, write: WriteRequest, options: dict[str, Any])
     if any(kind not in item.get(name, {}) for name, kind in table.schema.attributes):
         # Unlike PutItem, BatchWriteItem does not report which key attribute is missing or wrong.
         raise invalid(MISMATCH)
-    return write_of(table, PutItem(table_name=table.name, item=item, **options))
+    put = PutItem(table_name=table.name, item=item, **options)
+    return copied_write_of(table, put) if is_copy else write_of(table, put)
 
 
 def _capacity(mode: str | None, units: dict[str, float]) -> dict[str, Any]:

@@ -49,7 +49,7 @@ from kvorum.api.dynamodb.store.commit_records import resolve_locks
 from kvorum.api.dynamodb.store.consumed_capacity import consumed_capacity_of, read_units
 from kvorum.api.dynamodb.store.pending_write import ItemWrite
 from kvorum.api.dynamodb.store.writes import write_one
-from kvorum.model.dynamodb_locks import lock_of
+from kvorum.model.dynamodb_locks import LOCK_SEPARATOR
 from kvorum.model.users import AccessLevel
 
 OPTIONS: Final = (
@@ -109,7 +109,7 @@ def get_item(call: ApiCall) -> Steps[bytes]:
     if call.node.key_observers:
         report_reads(call, table, [request.key])
     (stored,) = yield from call.send_all([call.get_request(table.id, storage_key)])
-    if lock_of(stored) is not None:
+    if stored is not None and LOCK_SEPARATOR in stored:
         (stored,) = yield from resolve_locks(call, [stored])
     if request.return_consumed_capacity is None and (projection is None or stored is None):
         return b"{}" if stored is None else b'{"Item":%b}' % json_of(stored)
@@ -272,6 +272,15 @@ def write_of(
     table.check_scalars(nested)
     function = UPDATE_ITEM if isinstance(request, request_types.UpdateItem) else DELETE_ITEM
     return ItemWrite(table, storage_key, key, function, encode(request))
+
+
+def copied_write_of(table: DynamoTable, put: request_types.PutItem) -> ItemWrite:
+    """Like ``write_of``, for an item of another table, which may be older than an index."""
+    try:
+        return write_of(table, put)
+    except Failure:
+        storage_key = table.schema.key_in(put.item)
+        return ItemWrite(table, storage_key, put.item, PUT_ITEM, encode(put), allows_unindexed=True)
 
 
 def _check_returned(request: request_types.Write) -> None:

@@ -9,7 +9,6 @@ import msgspec
 from kvorum.api.dynamodb.api_call import ApiCall
 from kvorum.api.dynamodb.expressions.conditions import Condition
 from kvorum.api.dynamodb.expressions.document_paths import Projection
-from kvorum.api.dynamodb.expressions.key_conditions import KeyCondition
 from kvorum.api.dynamodb.hooks import PageView
 from kvorum.api.dynamodb.items.pagination import position_key
 from kvorum.api.dynamodb.leader_functions import decode_item, encode, json_of
@@ -37,10 +36,8 @@ class PageBuilder:
         index: SecondaryIndex | None,
         condition: Condition | None,
         projection: Projection | None,
-        keys: KeyCondition | None = None,
         view: PageView | None = None,
     ) -> None:
-        """``keys`` is needed only if the scanned range can contain items that do not match it."""
         self.table = table
         self.index = index
         self.limit = request.limit or 0  # The number of items to evaluate, or 0 for no limit.
@@ -49,7 +46,6 @@ class PageBuilder:
         self._request = request
         self._filter = condition
         self._projection = projection
-        self._keys = keys
         self._view = view
         self._is_cut_short = False  # Whether the view has ended the page.
         # The attributes that the index includes, or None for all.
@@ -62,7 +58,7 @@ class PageBuilder:
             and not index.is_global
             and (request.select == "ALL_ATTRIBUTES" or not used.issubset(index.attributes))
         )
-        self._decoded = {*used, *(self._projected or ()), *(keys.tests if keys else ())}
+        self._decoded = {*used, *(self._projected or ())}
         # Capacity units need exact sizes. The page's size limit can do with an estimate.
         self._is_exact = self._fetches or request.return_consumed_capacity not in (None, "NONE")
         self._clear()
@@ -84,6 +80,11 @@ class PageBuilder:
     def attributes_used(self) -> dict[str, None] | None:
         """The only attributes of an item that affect the page, or None if all may do so."""
         return None if self._fetches else self._projected
+
+    @property
+    def has_view(self) -> bool:
+        """Whether an emulator may hide or hold back the items that are added."""
+        return self._view is not None
 
     def wanted(self, most: int) -> int:
         """Return how many records to read next. The number grows if many have been skipped."""
@@ -135,9 +136,6 @@ class PageBuilder:
                 item = decode_item(json)
             elif self._decoded:
                 item = attributes_in(json, self._decoded)
-            if self._keys is not None and not self._keys.holds(item, self._keys.tests):
-                self.skipped += 1
-                continue
             self._last = json
             self._scanned_count += 1
             json = self._measure(json, item)

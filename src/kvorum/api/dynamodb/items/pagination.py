@@ -8,7 +8,7 @@ from kvorum.api.dynamodb.expressions.key_conditions import KeyCondition
 from kvorum.api.dynamodb.schema.attribute_values import Item, checked_item
 from kvorum.api.dynamodb.schema.key_encoding import MISMATCH, KeySchema
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
+from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, index_position
 from kvorum.storage.engine import MAX_KEY_BYTES
 
 START_INVALID: Final = "The provided starting key is invalid"
@@ -46,7 +46,7 @@ def checked_start(start: Item) -> Item:
 def storage_key_of_start(
     table: DynamoTable, index: SecondaryIndex | None, start: Item, is_scan: bool = False
 ) -> StorageKey:
-    """Return the storage key that a starting key refers to. Raises ``Failure``."""
+    """Return a starting key's storage key, or its ``index_position``. Raises ``Failure``."""
     schema = table.schema if index is None else index.schema
     is_plain_scan = is_scan and index is None
     if len(start) != len(dict.fromkeys(table.schema.names + schema.names)):
@@ -64,10 +64,10 @@ def storage_key_of_start(
         raise invalid(f"{START_INVALID}: {failure.message}") from None
     if index is None:
         return item_key
-    entry_key = index_entry_key(schema, start, digest_of(item_key))
-    if entry_key is None:
+    position = index_position(schema, start, digest_of(item_key))
+    if position is None:
         raise invalid(START_INVALID)
-    return entry_key
+    return position
 
 
 def check_start(start: Item, schema: KeySchema, condition: KeyCondition) -> None:

@@ -41,7 +41,6 @@ from kvorum.api.dynamodb.schema.request_types import Page, Query, Scan
 from kvorum.api.dynamodb.schema.request_validation import decode
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.api.dynamodb.store.commit_records import resolve_locks
-from kvorum.api.dynamodb.store.index_maintenance import SORT_KEY_PREFIX_BYTES
 from kvorum.api.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.api.dynamodb.tables.backfill import index_of
 from kvorum.features.atomic.leader_scan import WANTED_MAX
@@ -137,6 +136,16 @@ def _add_to_page(
         yield from page.add(call, [value for value in values if value is not None])
 
 
+def _limit_work(
+    call: ApiCall, page: PageBuilder, arrived: bytes, entries: IndexReader | None
+) -> None:
+    """End a page that has cost too much. The read has arrived at the engine key ``arrived``."""
+    if entries is None:
+        page.limit_work(call, arrived)
+    else:
+        entries.limit_work(arrived)
+
+
 # Query.
 
 
@@ -184,33 +193,40 @@ def query(call: ApiCall) -> Steps[bytes]:
     elif position is not None:
         check_position(position, low, high)
         low, high = (low, position) if reverse else (position, high)
-    is_truncated = max(len(first), len(end or b"")) >= SORT_KEY_PREFIX_BYTES
-    keys = condition if is_truncated else None
     if call.node.key_observers:
         report_page(call, table, index, key_range.partition)
     hooks = call.hooks
     view = None if hooks is None else hooks.page_view(request, table, index, (low, high), reverse)
     if view is not None and view.sorted_range is not None:
         low, high = view.sorted_range
-    page = PageBuilder(request, table, index, filter_condition, projection, keys, view)
-    entries = (
-        None
-        if index is None
-        else IndexReader(call, page, index, (low, high), partition_key, reverse)
-    )
+    page = PageBuilder(request, table, index, filter_condition, projection, view)
+    yield from _read_partition(call, page, partition_key, low, high, reverse)
+    return (yield from page.response(call))
+
+
+def _read_partition(
+    call: ApiCall, page: PageBuilder, partition_key: bytes, low: bytes, high: bytes, reverse: bool
+) -> Steps[None]:
+    """Fill a page with the items of one partition key that are between two storage keys."""
+    index = page.index
+    source = page.table.id if index is None else index.id
+    entries: IndexReader | None = None
+    if index is not None:
+        entries = IndexReader(call, page, index, (low, high), partition_key, reverse)
+        low, high = entries.entry_range
     while low < high and not page.is_full:
-        chunk_request = call.scan_request(source, low, high, reverse, page.wanted(WANTED_MAX))
+        wanted = page.wanted(WANTED_MAX) if entries is None else entries.wanted(WANTED_MAX)
+        chunk_request = call.scan_request(source, low, high, reverse, wanted)
         (payload,) = yield from call.send_all([chunk_request])
         assert payload is not None
         read = decode_scan_result(payload)
         low, high = (low, read.start) if reverse else (read.end, high)
         yield from _add_to_page(call, page, read, entries)
         if low < high and not page.is_full:
-            page.limit_work(call, high if reverse else low)
+            _limit_work(call, page, high if reverse else low, entries)
             yield from call.pause(0)  # Let other requests run.
     if entries is not None:
         yield from entries.finish()
-    return (yield from page.response(call))
 
 
 def _checked_query(body: bytes) -> tuple[Query, _Checked]:
@@ -286,7 +302,7 @@ def scan(call: ApiCall) -> Steps[bytes]:
     view = None if hooks is None else hooks.page_view(request, table, index, (low, high), False)
     if view is not None and view.sorted_range is not None:
         low, high = view.sorted_range
-    page = PageBuilder(request, table, index, filter_condition, projection, view=view)
+    page = PageBuilder(request, table, index, filter_condition, projection, view)
     yield from _read_ring(call, page, low, high)
     return (yield from page.response(call))
 
@@ -353,11 +369,13 @@ def _scan_after(
 def _read_ring(call: ApiCall, page: PageBuilder, low: bytes, high: bytes) -> Steps[None]:
     """Fill a page with the items between two storage keys, in the order of the hash ring."""
     entries = None if page.index is None else IndexReader(call, page, page.index, (low, high))
+    if entries is not None:
+        low, high = entries.entry_range
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         yield from _add_to_page(call, page, read, entries)
         if read.end.ljust(len(high), b"\0") < high:
-            page.limit_work(call, read.end)
+            _limit_work(call, page, read.end, entries)
         return page.is_full
 
     source = page.table.id if page.index is None else page.index.id

@@ -1,7 +1,7 @@
 """Executes PartiQL statements by translating them to the operations on items."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final
@@ -13,7 +13,6 @@ from kvorum.api.dynamodb.errors import Failure, invalid, invalid_parameter
 from kvorum.api.dynamodb.expressions.parser import OperatorCall as Test
 from kvorum.api.dynamodb.items import operations as items
 from kvorum.api.dynamodb.items import query, transactions
-from kvorum.api.dynamodb.items.batch import DUPLICATES
 from kvorum.api.dynamodb.leader_functions import encode, encode_in_order
 from kvorum.api.dynamodb.partiql.key_reads import KeyRead, key_reads
 from kvorum.api.dynamodb.partiql.parser import parse_statement
@@ -23,7 +22,6 @@ from kvorum.api.dynamodb.schema.attribute_values import Item
 from kvorum.api.dynamodb.schema.comparisons import sort_key
 from kvorum.api.dynamodb.schema.key_encoding import KeySchema
 from kvorum.api.dynamodb.schema.request_types import (
-    BatchExecuteStatement,
     BatchStatementRequest,
     DeleteItem,
     ExecuteStatement,
@@ -33,8 +31,6 @@ from kvorum.api.dynamodb.schema.request_types import (
 )
 from kvorum.api.dynamodb.schema.request_validation import decode
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.api.dynamodb.store.consumed_capacity import CapacityTotals
-from kvorum.api.dynamodb.store.late_writes import outwait_writes_in_doubt, set_write_deadline
 from kvorum.api.dynamodb.tables.backfill import index_of
 from kvorum.base.thresholds import ITEM_PAGE_BYTES
 from kvorum.model.users import AccessLevel
@@ -59,18 +55,12 @@ TRANSACT_MEMBERS: Final = {
     "DELETE": "Delete",
     "EXISTS": "ConditionCheck",
 }
-# The error codes for which a batch response includes the table name.
-CODES_WITH_TABLE_NAME: Final = ("ConditionalCheckFailed", "DuplicateItem")
 # Statements longer than this are parsed in a thread, because parsing them would block the event
 # loop.
 INLINE_STATEMENT_CHARS_MAX: Final = 2000
 MULTI_ATTRIBUTE_KEYS: Final = (
     "PartiQL statements cannot be executed on tables with multi-attribute HASH keys or"
     " multi-attribute RANGE keys."
-)
-BATCH_NEEDS_KEY: Final = (
-    "Select statements within BatchExecuteStatement must specify the primary key in the where"
-    " clause."
 )
 WRONG_TOKEN: Final = "Invalid NextToken"
 NO_CONDITION: Final = "EXISTS can only be used in transactions"
@@ -79,7 +69,7 @@ NO_CONDITION: Final = "EXISTS can only be used in transactions"
 def execute_statement(call: ApiCall) -> Steps[bytes]:
     """Handle ExecuteStatement."""
     request = yield from call.compute(call.body, lambda: decode(ExecuteStatement, call.body))
-    statement = yield from _read_statement(call, request)
+    statement = yield from read_statement(call, request)
     if statement.kind == "EXISTS":
         raise invalid(NO_CONDITION)
     table = yield from call.api.catalog.find(
@@ -94,7 +84,7 @@ def execute_statement(call: ApiCall) -> Steps[bytes]:
     return encode(response)
 
 
-def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Statement]:
+def read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Statement]:
     """Parse the statement of a request. Raises ``Failure`` if it is invalid."""
 
     def read() -> Statement:
@@ -104,14 +94,20 @@ def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Stat
     return (yield from call.in_thread(read) if is_long else call.compute(call.body, read))
 
 
-def _run_operation(call: ApiCall, name: str, request: dict[str, Any]) -> Steps[bytes]:
-    """Run one of the ``OPERATIONS`` and return its response.
+def encode_request(request: dict[str, Any]) -> bytes:
+    """Encode the request of an operation, without the members that are None or {}."""
+    return encode({key: value for key, value in request.items() if value not in (None, {})})
 
-    Members of ``request`` that are None or {} are omitted.
-    """
-    call.body = encode({key: value for key, value in request.items() if value not in (None, {})})
+
+def run_translated(name: str, call: ApiCall) -> Steps[bytes]:
+    """Run one of the ``OPERATIONS`` on the call's body, and return its response."""
     operation, hooks = OPERATIONS[name], call.hooks
     return operation(call) if hooks is None else hooks.run_statement(call, name, operation)
+
+
+def _run_operation(call: ApiCall, name: str, request: dict[str, Any]) -> Steps[bytes]:
+    call.body = encode_request(request)
+    return run_translated(name, call)
 
 
 # Writes.
@@ -125,20 +121,25 @@ def _write(
     capacity: str | None,
 ) -> Steps[dict[str, Any]]:
     """Run a statement as PutItem, UpdateItem or DeleteItem, and return the response."""
-    item_request = _item_request(request, statement, table)
+    item_request = item_request_of(request, statement, table)
     item_request["ReturnConsumedCapacity"] = capacity
     try:
         answer: dict[str, Any] = msgspec.json.decode(
             (yield from _run_operation(call, WRITES[statement.kind], item_request))
         )
     except Failure as failure:
-        if statement.kind != "INSERT" or failure.name != "ConditionalCheckFailedException":
-            raise
-        raise Failure("DuplicateItemException", DUPLICATE, **failure.fields) from None
+        raise failure_of(statement, failure) from None
     return answer
 
 
-def _item_request(
+def failure_of(statement: Statement, failure: Failure) -> Failure:
+    """Return the error of a statement whose operation has failed."""
+    if statement.kind == "INSERT" and failure.name == "ConditionalCheckFailedException":
+        return Failure("DuplicateItemException", DUPLICATE, **failure.fields)
+    return failure
+
+
+def item_request_of(
     request: BatchStatementRequest, statement: Statement, table: DynamoTable
 ) -> dict[str, Any]:
     """Translate a write statement to the request of the equivalent item operation."""
@@ -187,30 +188,30 @@ def _reads_and_position(
     Raises ``Failure`` for an invalid token.
     """
     digest = sha256(encode_in_order([request.statement, request.parameters])).digest()
-    sort_name = schema.ranges[0].name if schema.ranges else None
-    partitions = statement.partitions(schema.names[0], sort_name)
-    # The possible lists of reads, by the digest in their tokens. New statements use the last one.
-    plans = {digest[:8]: None if partitions is None else [*map(KeyRead, partitions)]}
-    # Compatibility with data of 0.3.0: the tokens that it issued refer to whole partitions.
-    if (keys := key_reads(statement, schema)) is not None:
-        plans[digest[8:16]] = keys
-    position = _PagePosition([*plans][-1])
+    # The two ways to read have different digests, so that a token fits only the way that made it.
+    reads = key_reads(statement, schema)
+    if reads is None:
+        sort_name = schema.ranges[0].name if schema.ranges else None
+        partitions = statement.partitions(schema.names[0], sort_name)
+        reads, digest = None if partitions is None else [*map(KeyRead, partitions)], digest[:8]
+    else:
+        digest = digest[8:16]
+    position = _PagePosition(digest)
     if request.next_token is not None:
         try:
             token = urlsafe_b64decode(request.next_token)
             position = msgspec.msgpack.decode(token, type=_PagePosition)
         except (ValueError, msgspec.DecodeError):
             raise invalid(WRONG_TOKEN) from None
-    if position.statement not in plans:
+    if position.statement != digest:
         raise invalid("NextToken does not match request")
-    reads = plans[position.statement]
     _apply_order(statement, schema, reads)
     if not 0 <= position.read < len(reads or [None]):
         raise invalid(WRONG_TOKEN)  # The table's key schema has changed since the token was issued.
     return reads, position
 
 
-def _index_of(
+def selected_index(
     call: ApiCall, statement: Statement, table: DynamoTable
 ) -> Steps[SecondaryIndex | None]:
     """Return the index that a SELECT names, if any. Raises ``Failure`` if it cannot be read."""
@@ -246,7 +247,7 @@ def _select(
     call: ApiCall, request: ExecuteStatement, statement: Statement, table: DynamoTable
 ) -> Steps[dict[str, Any]]:
     """Return one page of a SELECT. Uses Query if WHERE names partition keys, and Scan otherwise."""
-    index = yield from _index_of(call, statement, table)
+    index = yield from selected_index(call, statement, table)
     _check_filter(statement, index)
     schema = table.schema if index is None else index.schema
     projected = None if index is None else index.attributes
@@ -363,103 +364,6 @@ def _partition_value(read: KeyRead) -> Any:
     return sort_key(value)
 
 
-# Batches.
-
-
-def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
-    """Handle BatchExecuteStatement, whose single-item statements succeed or fail separately."""
-    call.is_batch = True
-    request = yield from call.compute(call.body, lambda: decode(BatchExecuteStatement, call.body))
-    statements: list[Statement | Failure] = []
-    for entry in request.statements:
-        try:
-            statements.append((yield from _read_statement(call, entry)))
-        except Failure as failure:
-            statements.append(failure)
-    kinds = {entry.kind == "SELECT" for entry in statements if isinstance(entry, Statement)}
-    if len(kinds) > 1:
-        raise invalid("Read and write requests together in the same batch is not supported.")
-    yield from _check_items_differ(call, statements)
-    if False in kinds:
-        # A batch that is late already fails as a whole, because SDKs retry no single statement.
-        set_write_deadline(call, call.client.identifies_retries())
-    tables = [entry.table for entry in statements if isinstance(entry, Statement)]
-    totals = CapacityTotals(tables, request.return_consumed_capacity, None)
-    responses = []
-    failures: list[Failure] = []
-    for entry, statement in zip(request.statements, statements, strict=True):
-        response: dict[str, Any] = {}
-        try:
-            if isinstance(statement, Failure):
-                raise statement
-            response["TableName"] = statement.table
-            item = yield from _run_batch_statement(call, entry, statement, totals)
-            if item:
-                response["Item"] = item
-        except Failure as failure:
-            failures.append(failure)
-            if failure.code not in CODES_WITH_TABLE_NAME:
-                response.clear()
-            response["Error"] = call.as_in_aws(failure).summary()
-        responses.append(response)
-    yield from outwait_writes_in_doubt(call, failures)
-    return encode({"Responses": responses} | totals.response_members())
-
-
-def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]) -> Steps[None]:
-    """Reject a batch in which two statements target the same item.
-
-    Invalid statements are skipped here, because they fail individually later.
-    """
-    item_keys = []
-    for statement in statements:
-        try:
-            if isinstance(statement, Statement) and not statement.index_name:
-                table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
-                schema = table.schema
-                if statement.item is not None:
-                    item_keys.append((table.id, schema.key_in(statement.item)))
-                else:
-                    item_keys.append((table.id, schema.key_of(statement.key(schema.names))))
-        except Failure as failure:
-            if failure.status >= 500:
-                raise
-    if len(set(item_keys)) < len(item_keys):
-        raise invalid(DUPLICATES)
-
-
-def _run_batch_statement(
-    call: ApiCall, request: BatchStatementRequest, statement: Statement, totals: CapacityTotals
-) -> Steps[Item | None]:
-    """Run one statement of a batch, and return the item that it reads or returns."""
-    capacity_mode = totals.options.get("return_consumed_capacity")
-    table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
-    if statement.kind == "EXISTS":
-        raise invalid(NO_CONDITION)
-    if statement.kind != "SELECT":
-        answer = yield from _write(call, request, statement, table, capacity_mode)
-        totals.add(table.name, answer)
-        return answer.get("Attributes")
-    if (yield from _index_of(call, statement, table)) is not None:
-        raise invalid(BATCH_NEEDS_KEY)
-    try:
-        key = statement.key(table.schema.names)
-    except Failure:
-        raise invalid(BATCH_NEEDS_KEY) from None
-    get_request = {
-        "TableName": table.name,
-        "Key": key,
-        "ConsistentRead": request.consistent_read,
-        "ReturnConsumedCapacity": capacity_mode,
-    }
-    response = msgspec.json.decode((yield from _run_operation(call, "GetItem", get_request)))
-    totals.add(table.name, response)
-    item: Item | None = response.get("Item")
-    if item is None or statement.where is None or not statement.where.holds(item):
-        return None
-    return statement.row(item)
-
-
 # Transactions.
 
 
@@ -469,7 +373,7 @@ def execute_transaction(call: ApiCall) -> Steps[bytes]:
     transact_items: list[dict[str, Any]] = []
     statements: list[Statement] = []
     for number, entry in enumerate(request.transact_statements):
-        statement = yield from _read_statement(call, entry)
+        statement = yield from read_statement(call, entry)
         if statement.returning != "NONE":
             raise invalid(
                 f"Validation failed in TransactStatements[{number}]: RETURNING clause is not"
@@ -486,7 +390,7 @@ def execute_transaction(call: ApiCall) -> Steps[bytes]:
             get = {"TableName": table.name, "Key": statement.key(table.schema.names)}
             transact_items.append({"Get": get})
         else:
-            members = _item_request(entry, statement, table)
+            members = item_request_of(entry, statement, table)
             members.pop("ReturnValues", None)
             part = {name: value for name, value in members.items() if value not in (None, {})}
             transact_items.append({TRANSACT_MEMBERS[statement.kind]: part})

@@ -50,8 +50,11 @@ def typed(value: Any, depth: int = 1, name: str | None = None) -> Value:
     if value is None:
         detail = "" if name is None else f": {name} is null"
         raise invalid(f"The supplied Item contains a null AttributeValue{detail}")
-    result: Value = {}
-    for kind, content in expect(value, dict, "structure").items():
+    result: Value = expect(value, dict, "structure")
+    if len(result) == 1 and type(result.get("N", result.get("S"))) is str:
+        return result  # Copying each number and string would double the memory of a large request.
+    result = {}
+    for kind, content in value.items():
         if kind not in TYPES or content is None:
             continue
         if kind == "M":

@@ -3,6 +3,9 @@
 A native decoder holds the global interpreter lock until it is done, so it would block the event
 loop even if it ran in another thread: for 20 ms on the largest requests, and for 400 ms if they
 consist of many short values.
+
+The parser's limits only end the work on a hopeless request early. Each follows from DynamoDB's
+limits on items, so that no valid request and no stored item can exceed it.
 """
 
 import re
@@ -15,6 +18,7 @@ from kvorum.api.dynamodb.errors import Failure, invalid
 from kvorum.api.dynamodb.schema.attribute_values import (
     DEPTH_MAX,
     ITEM_BYTES_MAX,
+    SETS,
     Item,
     has_many_values,
     too_deep,
@@ -25,7 +29,9 @@ INLINE_BYTES_MAX: Final = 1 << 20  # JSON above this size is parsed incrementall
 # The maximum length of a string in JSON: a whole item in which every byte is written as a
 # six-character escape.
 TEXT_BYTES_MAX: Final = 6 * ITEM_BYTES_MAX
-VALUES_MAX: Final = 300_000  # The maximum number of JSON values in one request.
+# The maximum number of members of one array or object. Each member of a list, map or set adds at
+# least one byte to the size of its item, except for the empty member that a set can have.
+MEMBERS_MAX: Final = ITEM_BYTES_MAX
 # The maximum JSON nesting depth. Each level of an attribute value takes two levels of JSON, and the
 # request around it adds a few more.
 LEVELS_MAX: Final = 2 * DEPTH_MAX + 10
@@ -33,6 +39,14 @@ SPACE: Final = ord(" ")
 _SPACES: Final = re.compile(rb"[ \t\r\n]{1,100000}+")
 # Fast path for a short attribute value without escapes, such as {"S":"text"}.
 _SIMPLE: Final = re.compile(rb'\{"([A-Z]{1,4})":"([ !#-\[\]-~]{0,1000}+)"\}')
+# Fast path for consecutive short elements of a list or set, each with its comma. There are few
+# enough of them for the native decoder, which is ten times as fast.
+_SHORT_TEXT: Final = rb'"[ !#-\[\]-~]{0,200}+"'
+_SIMPLE_ELEMENTS: Final = re.compile(
+    rb'(?:(?:\{"[A-Z]{1,4}": ?(?:%b|true|false)\}|%b), ?){1,1000}' % (_SHORT_TEXT, _SHORT_TEXT)
+)
+# The names under which an attribute value has a JSON array or object.
+_COLLECTIONS: Final = ("L", "M", *SETS)
 _SCALAR: Final = re.compile(rb"[-+.\w]{1,400}+")
 _decode_text: Final = msgspec.json.Decoder(str).decode
 _decode_item: Callable[[bytes], Item] = msgspec.json.Decoder[Any](dict[str, AttributeValue]).decode
@@ -74,14 +88,13 @@ def read(json: bytes) -> Any:
 class _JsonParser:
     """A recursive descent JSON parser. Raises ``IndexError`` if the input ends too early."""
 
-    __slots__ = ("at", "json", "open_containers", "values")
+    __slots__ = ("at", "json", "open_containers")
 
     def __init__(self, json: bytes) -> None:
         self.json = json
         self.at = 0
         # The objects and arrays that have been opened but not yet closed.
         self.open_containers: list[dict[str, Any] | list[Any]] = []
-        self.values = 0
 
     def next(self) -> int:
         """Skip whitespace, and return the next byte without consuming it."""
@@ -100,11 +113,8 @@ class _JsonParser:
         self.at += 1
         return byte
 
-    def value(self, level: int) -> Any:
-        """Parse a value."""
-        self.values += 1
-        if self.values > VALUES_MAX:
-            raise _too_large()
+    def value(self, level: int, name: str = "") -> Any:
+        """Parse a value. ``name`` is the name that the value has in its object, if any."""
         byte = self.next()
         if byte == ord('"'):
             return self.text()
@@ -115,7 +125,8 @@ class _JsonParser:
             if level == LEVELS_MAX:
                 raise too_deep()
             self.at += 1
-            container = self._members(level + 1) if byte == ord("{") else self._elements(level + 1)
+            parse = self._members if byte == ord("{") else self._elements
+            container = parse(level + 1, name)
             self.open_containers.pop()
             return container
         scalar = _SCALAR.match(self.json, self.at)
@@ -140,7 +151,7 @@ class _JsonParser:
         self.at = end + 1
         return _decode_text(self.json[start : self.at])
 
-    def _members(self, level: int) -> dict[str, Any]:
+    def _members(self, level: int, own_name: str) -> dict[str, Any]:
         members: dict[str, Any] = {}
         self.open_containers.append(members)
         if self.next() == ord("}"):
@@ -151,20 +162,36 @@ class _JsonParser:
                 raise ValueError("expected the name of an object member")
             name = self.text()
             self.expect_byte(b":")
-            members[name] = self.value(level)
+            members[name] = self.value(level, name)
+            if len(members) > MEMBERS_MAX:
+                raise _too_many_members(own_name)
             if self.expect_byte(b",}") == ord("}"):
                 return members
 
-    def _elements(self, level: int) -> list[Any]:
+    def _elements(self, level: int, own_name: str) -> list[Any]:
         elements: list[Any] = []
         self.open_containers.append(elements)
         if self.next() == ord("]"):
             self.at += 1
             return elements
         while True:
+            if simple := _SIMPLE_ELEMENTS.match(self.json, self.at):
+                self.at = simple.end()
+                elements += msgspec.json.decode(b"[%b]" % simple[0].rstrip(b", "))
             elements.append(self.value(level))
+            if len(elements) > MEMBERS_MAX:
+                raise _too_many_members(own_name)
             if self.expect_byte(b",]") == ord("]"):
                 return elements
+
+
+def _too_many_members(name: str) -> Failure:
+    if name in _COLLECTIONS:
+        return _too_large()
+    return invalid(
+        f"The request has a JSON array or object with more than {MEMBERS_MAX} members."
+        " Split it into smaller requests"
+    )
 
 
 def _too_large() -> Failure:

@@ -5,12 +5,28 @@ from collections.abc import Sequence
 import msgspec
 
 from kvorum.api.dynamodb.api_call import ApiCall
+from kvorum.api.dynamodb.cut_feature import TransactionCuts
 from kvorum.api.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.api.dynamodb.node_call import NodeRequest
 from kvorum.api.dynamodb.runtime import Steps
+from kvorum.api.dynamodb.store.cuts import (
+    effective_decision,
+    generation_now,
+    guard_of,
+    resolve_undo,
+)
 from kvorum.api.dynamodb.store.index_maintenance import StorageKey
 from kvorum.base.thresholds import TRANSACTION_TIMEOUT_US
-from kvorum.model.dynamodb_locks import ABORTED, commit_record_key, is_committed, lock_of, unlocked
+from kvorum.model.dynamodb_locks import (
+    ABORTED,
+    LOCK_SEPARATOR,
+    Unlock,
+    commit_record_key,
+    cut_of,
+    is_committed,
+    lock_of,
+    unlocked,
+)
 
 
 def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:
@@ -42,19 +58,25 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
             for transaction in timed_out
         ]
     )
-    return decisions | {
+    decisions |= {
         transaction: answer or ABORTED
         for transaction, answer in zip(timed_out, answers, strict=True)
     }
+    for transaction, state in decisions.items():
+        decisions[transaction] = yield from effective_decision(call, state)
+    return decisions
 
 
 def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[bytes | None]]:
     """Replace each locked value by the new item if committed, and otherwise by the old item.
 
     A locked value has no expiry time of its own, so the expiry of the chosen item is applied here.
+    Undo values are resolved too.
     """
-    locks = {position: lock for position, value in enumerate(values) if (lock := lock_of(value))}
-    items = list(values)
+    if not any(value and LOCK_SEPARATOR in value for value in values):
+        return list(values)
+    items = yield from resolve_undo(call, values)
+    locks = {position: lock for position, value in enumerate(items) if (lock := lock_of(value))}
     if locks:
         wall = call.node.peer_clocks.wall
         times = {lock.decision: lock.at for lock in locks.values()}
@@ -63,7 +85,7 @@ def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[b
         times |= {lock.decision: 0 for lock in locks.values() if 0 < lock.old_expiry <= wall}
         states = yield from read_decisions(call, times)
         for position, lock in locks.items():
-            value = values[position]
+            value = items[position]
             assert value is not None
             committed = is_committed(states.get(lock.decision))
             expiry = lock.new_expiry if committed else lock.old_expiry
@@ -76,14 +98,22 @@ def unlock(call: ApiCall, table: bytes, key: StorageKey, decision: bytes, at: in
     states = yield from read_decisions(call, {decision: at})
     if decision not in states:
         return False
-    request = unlock_request(call, table, key, decision, is_committed(states[decision]))
+    request = unlock_request(call, table, key, decision, states[decision])
     yield from call.try_send_all([request])
     return True
 
 
 def unlock_request(
-    call: ApiCall, table: bytes, key: StorageKey, decision: bytes, committed: bool
+    call: ApiCall, table: bytes, key: StorageKey, decision: bytes, state: bytes
 ) -> NodeRequest:
-    """Build the request that removes a decided transaction's lock from an item."""
-    argument = msgspec.msgpack.encode([decision, committed])
-    return call.change_request(table, key, UNLOCK_ITEM, argument)
+    """Build the request that removes a decided transaction's lock from an item.
+
+    ``state`` is the transaction's commit record.
+    """
+    committed, cut = is_committed(state), cut_of(state)
+    # Compatibility with 0.8.0: it accepts only the first two fields.
+    request: object = [decision, committed]
+    if cut or guard_of(call).needs_cuts:
+        removable = call.node.feature(TransactionCuts).removable
+        request = Unlock(decision, committed, generation_now(call), cut, removable)
+    return call.change_request(table, key, UNLOCK_ITEM, msgspec.msgpack.encode(request))

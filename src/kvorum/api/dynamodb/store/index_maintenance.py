@@ -43,7 +43,8 @@ from kvorum.model.key_hashing import blake2b
 # In a stored value, separates the item's JSON from the tokens that link it to its index entries.
 # The JSON never contains a newline.
 ITEM_END: Final = b"\n"
-# An index sort key is truncated to this many bytes, so longer keys are ordered only by this prefix.
+# An entry's key has only this many bytes of the item's index sort key, because the keys of storage
+# engines are limited. Readers sort the entries that share such a prefix (``items/index_reads.py``).
 SORT_KEY_PREFIX_BYTES: Final = 960
 ATTRIBUTE_END: Final = b"\0\0"  # Terminates each attribute in an escaped sort key.
 DIGEST_BYTES: Final = 16
@@ -70,6 +71,19 @@ def digest_of(key: StorageKey) -> bytes:
 
 def index_entry_key(schema: KeySchema, item: Item | None, digest: bytes) -> StorageKey | None:
     """Return the key of an item's entry in an index, or None if the item has no valid index key."""
+    position = index_position(schema, item, digest)
+    return None if position is None else (position[0], entry_sort_key(position[1]))
+
+
+def entry_sort_key(sort_key: bytes) -> bytes:
+    """Shorten the sort key of an ``index_position`` to that of the stored entry."""
+    if len(sort_key) <= SORT_KEY_PREFIX_BYTES + len(ATTRIBUTE_END) + DIGEST_BYTES:
+        return sort_key
+    return sort_key[:SORT_KEY_PREFIX_BYTES] + sort_key[-DIGEST_BYTES:]
+
+
+def index_position(schema: KeySchema, item: Item | None, digest: bytes) -> StorageKey | None:
+    """Like ``index_entry_key``, but with the whole sort key, which defines the index's order."""
     if item is None:
         return None
     for name, kind in schema.attributes:
@@ -85,9 +99,7 @@ def index_entry_key(schema: KeySchema, item: Item | None, digest: bytes) -> Stor
         return None
     if not ranges:
         return partition_key, digest
-    sort_key = ATTRIBUTE_END.join(map(escaped, ranges))
-    end = ATTRIBUTE_END if len(sort_key) <= SORT_KEY_PREFIX_BYTES else b""
-    return partition_key, sort_key[:SORT_KEY_PREFIX_BYTES] + end + digest
+    return partition_key, ATTRIBUTE_END.join(map(escaped, ranges)) + ATTRIBUTE_END + digest
 
 
 def entry_key_in(index: IndexKeys, item: Item | None, digest: bytes) -> StorageKey | None:

@@ -73,6 +73,7 @@ class IndexedWrite(msgspec.Struct, array_like=True):
     at: int = 0  # When the write was requested, in seconds since 1970.
     takes_turns: bool = False  # See ``features/atomic/key_turns.py``.
     wants_item: bool = False  # Whether ``EntriesMissing`` should include the current item.
+    allows_unindexed: bool = False  # See ``ItemWrite.allows_unindexed``.
 
 
 class EntriesMissing(Failure):

@@ -10,7 +10,7 @@ fails in three cases, in which the attempt carries a deadline (``wire/put_deadli
 
 The node that has received the call cannot enforce the deadline alone, because it can be paused just
 after it has read its clock. Every node that receives the write therefore checks the deadline, and
-the leader does so again before it appends the write. Nodes of 0.7.0 and 0.6.0 omit that last check.
+the leader does so again before it appends the write.
 """
 
 from kvorum.api.dynamodb.api_call import ApiCall

@@ -51,6 +51,9 @@ class ItemWrite(NamedTuple):
     # The indexes that probably lack an entry for ``item``. Claiming these entries in advance saves
     # the request that the leader would refuse.
     new_in: tuple[SecondaryIndex, ...] = ()
+    # Whether the item may have an attribute that does not fit an index. It then gets no entry in
+    # that index, like an item that is older than the index.
+    allows_unindexed: bool = False
 
 
 class PendingWrite:
@@ -101,7 +104,13 @@ class PendingWrite:
         """Continue with a newer description of the table."""
         old = self.write
         self.write = ItemWrite(
-            table, old.storage_key, old.item, old.function, old.argument, old.expected_digest
+            table,
+            old.storage_key,
+            old.item,
+            old.function,
+            old.argument,
+            old.expected_digest,
+            allows_unindexed=old.allows_unindexed,
         )
         self._digest = digest_of(old.storage_key)
         self.claimed = [entry for entry in self.claimed if entry[0] in table.index_ids]
@@ -126,6 +135,7 @@ class PendingWrite:
                 self._written_at(),
                 takes_turns=function == UPDATE_ITEM,
                 wants_item=self.wants_item,
+                allows_unindexed=write.allows_unindexed,
             )
             function, argument = WRITE_INDEXED, _pack(indexed_write)
         if write.expected_digest is not None:

@@ -11,6 +11,7 @@ from typing import Final
 from kvorum.api.dynamodb.api_call import ApiCall
 from kvorum.api.dynamodb.errors import CONFLICT, RESOURCE_NOT_FOUND, THROTTLED, Failure
 from kvorum.api.dynamodb.leader_functions import (
+    ITEM_CHANGED,
     LONG_WORK,
     NO_OUTCOME,
     NOT_YOUR_TURN,
@@ -25,12 +26,14 @@ from kvorum.api.dynamodb.leader_functions import (
 from kvorum.api.dynamodb.node_call import NodeRequest
 from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.store.commit_records import read_decisions, unlock_request
+from kvorum.api.dynamodb.store.cuts import cleanup_requests
 from kvorum.api.dynamodb.store.index_types import ENTRIES_MISSING
 from kvorum.api.dynamodb.store.item_queue import ItemQueue
 from kvorum.api.dynamodb.store.late_writes import outwait_writes_in_doubt, set_write_deadline
 from kvorum.api.dynamodb.store.pending_write import ItemWrite, PendingWrite
 from kvorum.features.atomic.description_fences import OUTDATED
-from kvorum.model.dynamodb_locks import LOCKED, is_committed, lock_of
+from kvorum.model.dynamodb_cuts import UNDO_UNCHECKED, without_undo
+from kvorum.model.dynamodb_locks import LOCKED, lock_of
 
 # A write without competition may need this many rounds, so it gets them however long they take.
 ROUNDS_MIN: Final = 4
@@ -251,16 +254,39 @@ def _too_contended() -> Failure:
 def _send(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
     while writes:
         answers = yield from call.try_send_all([pending.frame for pending in writes])
-        is_outdated = False
+        is_outdated = is_unchecked = False
         for pending, answer in zip(writes, answers, strict=True):
             pending.note_doubt(answer)
             if isinstance(answer, Failure) and answer.name == LONG_WORK:
                 answer = yield from call.run_exclusively(_run_long_write(call, pending))
             pending.answer = answer or b""
             is_outdated = is_outdated or pending.error == OUTDATED
-        if not is_outdated:
+            is_unchecked = is_unchecked or pending.error == UNDO_UNCHECKED
+        if not is_outdated and not is_unchecked:
             return
-        writes = yield from _renew_descriptions(call, writes)
+        checked = yield from _check_undo_values(call, writes)
+        if is_outdated:
+            renewed = yield from _renew_descriptions(call, writes)
+            checked += renewed
+        writes = checked
+
+
+def _check_undo_values(call: ApiCall, writes: list[PendingWrite]) -> Steps[list[PendingWrite]]:
+    """Revert the items that a failover has affected. Return the writes that can be sent again."""
+    refused = [pending for pending in writes if pending.error == UNDO_UNCHECKED]
+    if not refused:
+        return []
+    items = [(pending.write.table.id, pending.write.storage_key) for pending in refused]
+    results: list[bytes | Failure | None]
+    try:
+        requests = yield from cleanup_requests(call, items, 0)
+        results = yield from call.try_send_all(requests)
+    except Failure as failure:
+        results = [failure for _ in refused]
+    for pending, result in zip(refused, results, strict=True):
+        has_failed = isinstance(result, Failure) and result.name != ITEM_CHANGED
+        pending.answer = result if has_failed else None
+    return [pending for pending in refused if pending.answer is None]
 
 
 def _renew_descriptions(call: ApiCall, writes: list[PendingWrite]) -> Steps[list[PendingWrite]]:
@@ -318,9 +344,7 @@ def _remove_decided_locks(call: ApiCall, writes: list[PendingWrite]) -> Steps[di
         return {}
     states = yield from read_decisions(call, times)
     requests = [
-        unlock_request(
-            call, one.write.table.id, one.write.storage_key, by, is_committed(states[by])
-        )
+        unlock_request(call, one.write.table.id, one.write.storage_key, by, states[by])
         for one, by in blocked.items()
         if by in states
     ]
@@ -421,7 +445,7 @@ def _release_duplicates(call: ApiCall, writes: list[PendingWrite]) -> Steps[None
     requests: list[NodeRequest] = []
     for pending, value in zip(writes, values, strict=True):
         if not isinstance(value, Failure) and lock_of(value) is None:
-            tokens = tokens_of(value or b"")
+            tokens = tokens_of(without_undo(value) or b"")
             unused = [entry for entry in pending.claimed if tokens.get(entry[0]) != pending.token]
             requests += [pending.release(entry, pending.token) for entry in unused]
     yield from call.try_send_all(requests)

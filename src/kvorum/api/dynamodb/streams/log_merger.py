@@ -222,6 +222,25 @@ class LogMerger:
             for log, read in zip(batch, reads, strict=True):
                 self._check_gap(log, read)
 
+    def oldest_positions(self, numbers: list[int]) -> Steps[list[tuple[int, int, int]]]:
+        """Return each of these logs' number, its oldest position, and when its trimmed part ends.
+
+        That time is 0 if the stream has lost nothing in the log, and ``FOREVER`` if it is unknown.
+        """
+        oldest: list[tuple[int, int, int]] = []
+        numbers = [number for number in numbers if self.logs[number].first < self.logs[number].end]
+        while batch := numbers[: self.entry_reader.at_once]:
+            del numbers[: len(batch)]
+            logs = [self.logs[number] for number in batch]
+            reads = yield from self.entry_reader.read(
+                [(log.partition, log.first, log.end) for log in logs]
+            )
+            for number, log, read in zip(batch, logs, reads, strict=True):
+                passed = max(0, start_of(read) - log.first)
+                self.has_gap |= passed > 0
+                oldest.append((number, passed, (read.gap_time or FOREVER) if passed else 0))
+        return oldest
+
     def _unread(self, logs: list[PartitionLogCursor]) -> list[PartitionLogCursor]:
         """Return the logs from which more entries must be fetched to determine the next page."""
         is_any = not self._is_exact and any(log.entries for log in logs)

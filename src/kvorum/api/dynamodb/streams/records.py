@@ -23,6 +23,7 @@ from kvorum.features.atomic.raft.entry import (
     previous_record_of,
     term_and_time,
 )
+from kvorum.model.dynamodb_cuts import NO_VISIBLE_CHANGE, without_undo
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.record import HEAD_BYTES, Value
@@ -121,7 +122,10 @@ def records_of(
     """Build the stream records for log entries, which are paired with their sequence numbers."""
     records = []
     for number, (_, entry_key, entry) in entries:
-        old = _visible_item(value_in(previous_record_of(entry)))
+        before = value_in(previous_record_of(entry))
+        if before == NO_VISIBLE_CHANGE:
+            continue
+        old = _visible_item(before)
         for key, stored in changes_of(entry):
             new = _visible_item(value_in(stored))
             if not _differ(old, new):
@@ -153,6 +157,7 @@ def value_in(stored: bytes) -> bytes | None:
 
 def _visible_item(value: bytes | None) -> Item | None:
     """Return the item that clients see for a stored value, or None if there is none."""
+    value = without_undo(value)
     if value is not None and lock_of(value) is not None:
         value = unlocked(value, False)
     return decode_item(value) if value else None

@@ -210,17 +210,26 @@ class ShardOrder:
                 positions[log] = first + count
         return positions
 
-    def known_positions(self, target: StoredPage, last: StoredPage) -> Steps[dict[int, int]]:
-        """Like ``positions_after``, but for only the logs that the remaining pages describe.
-
-        These are all logs if a checkpoint follows ``target``.
-        """
+    def positions_by_earlier_pages(
+        self, target: StoredPage, last: StoredPage
+    ) -> Steps[dict[int, int]]:
+        """Like ``positions_after``, for the logs that the remaining pages up to ``target`` name."""
         positions: dict[int, int] = {}
         earlier: StoredPage | None = target
         while earlier is not None:
             for log, first, count in reversed(earlier.page.runs):
                 positions.setdefault(log, first + count)
             earlier = yield from self.at(earlier.page.before, last)
+        return positions
+
+    def positions_by_later_pages(
+        self, target: StoredPage, last: StoredPage
+    ) -> Steps[dict[int, int]]:
+        """Return where the pages after ``target`` begin, in the logs that they name.
+
+        These are all logs if a checkpoint follows ``target``.
+        """
+        positions: dict[int, int] = {}
         log_index = target.log_index
         while log_index < last.log_index:
             for later in (yield from self.pages_after(log_index, last)):

@@ -297,10 +297,19 @@ class ShardReader:
         ]
 
     def _append(
-        self, last: StoredPage, time: int, runs: list[Run], positions: list[int]
+        self,
+        last: StoredPage,
+        time: int,
+        runs: list[Run],
+        positions: list[int],
+        is_jump: bool = False,
     ) -> Steps[StoredPage | None]:
         yield from self._confirm_enabled()
-        appended = yield from self._order.append(last, time, runs, positions, self.has_skipped)
+        # Far older changes can follow a jump, or a log that waits for a transaction. The page's
+        # time would then mislead ``_estimate_positions``.
+        is_blocked = any(log.is_blocked for log in self._logs.logs)
+        is_checkpoint = self.has_skipped or is_jump or is_blocked
+        appended = yield from self._order.append(last, time, runs, positions, is_checkpoint)
         if appended is not None:
             self._logs.has_gap = False
         if self._stream.ended:
@@ -398,15 +407,30 @@ class ShardReader:
         """
         positions = yield from self._order.positions_after(target, last)
         if positions is None:
-            # The earlier pages (stored batches of changes) have been removed from the log, because
-            # the stream had no consumer for a day. Estimate the log positions from timestamps, but
-            # only where the remaining pages do not state them.
-            if (yield from self._logs.go_to(target.page.time)) and is_resuming:
-                raise trimmed()
-            positions = self.passed
-            for log, position in (yield from self._order.known_positions(target, last)).items():
-                positions[log] = position
+            positions = yield from self._estimate_positions(target, last, is_resuming)
         return [*map(max, positions, self._legacy_counts)]
+
+    def _estimate_positions(
+        self, target: StoredPage, last: StoredPage, is_resuming: bool
+    ) -> Steps[list[int]]:
+        """Like ``_positions_after``, if the checkpoint before ``target`` has been trimmed.
+
+        A log that no remaining page names is read from its oldest entry, which may repeat changes.
+        Timestamps could skip some instead, because a change can follow one with a later timestamp.
+        For the same reason, only trimmed changes that are clearly older count as delivered.
+        """
+        earlier = yield from self._order.positions_by_earlier_pages(target, last)
+        later = yield from self._order.positions_by_later_pages(target, last)
+        positions = [0] * len(self._logs.logs)
+        unnamed = [log for log in range(len(positions)) if log not in earlier]
+        delivered_before = target.page.time - CLOCK_SKEW_BOUND.us
+        for log, passed, trimmed_until in (yield from self._logs.oldest_positions(unnamed)):
+            if is_resuming and trimmed_until >= delivered_before:
+                raise trimmed()
+            positions[log] = passed
+        for log, passed in (later | earlier).items():
+            positions[log] = passed
+        return positions
 
     def _set_position(self, page: int, passed: Iterable[int]) -> None:
         for log, count in zip(self._logs.logs, passed, strict=True):
@@ -522,7 +546,9 @@ class ShardReader:
             ]
             if ahead:
                 passed = [*map(max, ordered_positions, own_positions)]
-                appended = yield from self._append(last, self._env.wall, ahead, passed)
+                appended = yield from self._append(
+                    last, self._env.wall, ahead, passed, is_jump=True
+                )
                 if appended is None:
                     continue
                 last = appended

@@ -28,6 +28,7 @@ from kvorum.api.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens
 from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex, TableRecord, not_found
 from kvorum.api.dynamodb.store.commit_records import unlock
+from kvorum.api.dynamodb.store.cuts import resolve_undo
 from kvorum.api.dynamodb.store.fences import raise_fences
 from kvorum.api.dynamodb.store.index_maintenance import (
     StorageKey,
@@ -280,7 +281,8 @@ def _visit_items(
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         nonlocal position, has_time
-        values.extend([value for _, value in read.rows])
+        current = yield from resolve_undo(call, [value for _, value in read.rows])
+        values.extend(filter(None, current))
         if BACKFILL_ITEMS.is_reached_by(len(values)) or sum(map(len, values)) >= BATCH_BYTES:
             yield from update_batch()
         position = read.end

@@ -1,6 +1,6 @@
-"""Removes the locks and index entries that no call is going to remove.
+"""Removes the locks, undo values and index entries that no call is going to remove.
 
-The work comes from three queues of the due index (``protocol/replicas/due_index.py``). Each job is
+The work comes from five queues of the due index (``protocol/replicas/due_index.py``). Each job is
 safe to repeat, and its rows stay until it has succeeded.
 
 - ``UNLOCK``: any replica removes a lock that has outlived its transaction.
@@ -8,6 +8,10 @@ safe to repeat, and its rows stay until it has succeeded.
   (``store/index_maintenance.py``). The node that has deleted the item does so.
 - ``CONFIRM``: a write can fail after it has made its claims. The first owner of an index entry
   therefore compares the entry with its item, once that write must have ended.
+- ``UNDO``: the preferred leader removes an item's undo values when no failover needs them any more
+  (``model/dynamodb_cuts.py``). The other owners do so only if that has not happened for a while.
+- ``CONCLUDE``: the node that has run a transaction lets its commit record expire, once no region
+  can have one of its locks.
 """
 
 from collections.abc import Callable
@@ -15,9 +19,12 @@ from functools import partial
 
 from kvorum.api.dynamodb.api_call import ApiCall
 from kvorum.api.dynamodb.api_state import ApiState
+from kvorum.api.dynamodb.cut_feature import TransactionCuts
 from kvorum.api.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.api.dynamodb.leader_functions import (
+    ITEM_CHANGED,
     RELEASE_ENTRY,
+    SET_EXPIRY,
     decode_entry,
     encode,
     json_of,
@@ -29,16 +36,18 @@ from kvorum.api.dynamodb.schema.item_json import attributes_in
 from kvorum.api.dynamodb.store.bulk_reads import bulk_get
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.api.dynamodb.store.commit_records import unlock
+from kvorum.api.dynamodb.store.cuts import cleanup_requests, resolve_undo
 from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, entry_key_in
 from kvorum.api.dynamodb.streams.records import value_in
 from kvorum.api.dynamodb.tables.index_repair import release_unused
+from kvorum.features.atomic.dynamodb_storage import oldest_undo_cut
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.model.dynamodb_locks import lock_of
+from kvorum.model.dynamodb_locks import TOKEN_LIFETIME_US, commit_record_key, lock_of
 from kvorum.model.dynamodb_names import parse_storage_name
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, table_id_of
 from kvorum.model.records.stored_record import partition_key_of
 from kvorum.model.users import AccessLevel
-from kvorum.protocol.replicas.due_index import RELEASE, UNLOCK, DueRow
+from kvorum.protocol.replicas.due_index import CONCLUDE, RELEASE, UNDO, UNLOCK, DueRow
 
 
 def begin_cleanup(
@@ -63,6 +72,12 @@ def begin_cleanup(
 def _clean_up(call: ApiCall, queue: int, partition: int, rows: list[DueRow]) -> Steps[None]:
     node = call.node
     primary_region = node.feature(AtomicTables).groups.primary_region
+    if queue == UNDO:
+        yield from _remove_undo_values(call, partition, rows)
+        return
+    if queue == CONCLUDE:
+        yield from _expire_commit_records(call, rows)
+        return
     if queue == UNLOCK:
         for row in rows:
             stored = node.records.get_if_due(UNLOCK, row) if node.store.writable else None
@@ -90,6 +105,42 @@ def _remove_lock(call: ApiCall, table_id: bytes, key: StorageKey) -> Steps[None]
     (value,) = yield from call.send_all([call.get_request(table_id, key)])
     if (lock := lock_of(value)) is not None:
         yield from unlock(call, table_id, key, lock.decision, lock.at)
+
+
+def _remove_undo_values(call: ApiCall, partition: int, rows: list[DueRow]) -> Steps[None]:
+    node = call.node
+    primary_region = node.feature(AtomicTables).groups.primary_region
+    items: list[tuple[bytes, StorageKey]] = []
+    for row in rows if node.store.writable else ():
+        stored, table_id = node.records.get(row.key), table_id_of(row.key)
+        if not primary_region.is_here:
+            node.records.due.remove(UNDO, row.at, row.key)
+        elif stored and oldest_undo_cut(node.registry.live(table_id), stored) == row.at:
+            items.append((table_id, _storage_key(row, stored)))
+        elif stored != b"":  # The row of a damaged record waits for the repair.
+            node.records.due.remove(UNDO, row.at, row.key)
+    if items and primary_region.owns(partition):
+        removable = node.feature(TransactionCuts).removable
+        requests = yield from cleanup_requests(call, items, removable)
+        for result in (yield from call.try_send_all(requests)):
+            if isinstance(result, Failure) and result.name not in (
+                ITEM_CHANGED,
+                RESOURCE_NOT_FOUND,
+            ):
+                raise result
+
+
+def _expire_commit_records(call: ApiCall, rows: list[DueRow]) -> Steps[None]:
+    until = encode(call.env.wall + TOKEN_LIFETIME_US)
+    requests = [
+        call.change_request(table_id_of(row.key), commit_record_key(row.data), SET_EXPIRY, until)
+        for row in rows
+    ]
+    for row, result in zip(rows, (yield from call.try_send_all(requests)), strict=True):
+        if isinstance(result, Failure) and result.name != RESOURCE_NOT_FOUND:
+            raise result
+        if call.node.store.writable:
+            call.node.records.due.remove(CONCLUDE, row.at, row.key)
 
 
 def _release_claims(call: ApiCall, table_id: bytes, values: list[bytes]) -> Steps[None]:
@@ -125,7 +176,8 @@ def _confirm_claims(call: ApiCall, index_id: bytes, rows: list[DueRow]) -> Steps
         items = bulk_get(call, table.id, [table.schema.key_of(one.key) for one in entries.values()])
         unchecked, doubtful = iter(entries.items()), []
         while not items.is_done:
-            for item, (key, entry) in zip((yield from items.next()), unchecked, strict=False):
+            current = yield from resolve_undo(call, (yield from items.next()))
+            for item, (key, entry) in zip(current, unchecked, strict=False):
                 tokens = {} if item is None or lock_of(item) else tokens_of(item)
                 if list(entry.claims) != [tokens.get(index.number)]:
                     doubtful.append(key)

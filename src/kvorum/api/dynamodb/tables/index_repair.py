@@ -23,6 +23,7 @@ from kvorum.api.dynamodb.node_call import REQUESTS_PER_YIELD, NodeRequest
 from kvorum.api.dynamodb.runtime import Steps
 from kvorum.api.dynamodb.schema.attribute_values import Item
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
+from kvorum.api.dynamodb.store.cuts import resolve_undo
 from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, entry_key_in
 from kvorum.api.dynamodb.store.index_types import IndexEntry
 from kvorum.base.durations import CLAIM_ABANDONED_AFTER
@@ -103,6 +104,7 @@ def release_unused(
     values = yield from call.send_all(
         [call.get_request(table.id, table.schema.key_of(entry.key)) for entry in entries.values()]
     )
+    values = yield from resolve_undo(call, values)
     wall = call.node.peer_clocks.wall
 
     def unused() -> list[list[str]]:

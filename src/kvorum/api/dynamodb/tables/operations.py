@@ -21,7 +21,6 @@ from kvorum.api.dynamodb.schema.request_types import (
     UpdateTable,
 )
 from kvorum.api.dynamodb.schema.request_validation import (
-    ACCOUNT,
     decode,
     refuse,
     table_arn,
@@ -33,6 +32,7 @@ from kvorum.api.dynamodb.streams.shard_order import expire_orders
 from kvorum.api.dynamodb.tables import deleted_tables
 from kvorum.api.dynamodb.tables.alternatives import not_supported
 from kvorum.api.dynamodb.tables.backfill import fill_if_small
+from kvorum.api.dynamodb.tables.encryption import check_encryption, described_encryption
 from kvorum.api.dynamodb.tables.index_definitions import (
     check_defined,
     described_index,
@@ -249,15 +249,7 @@ def table_description(call: ApiCall, record: TableRecord, status: str) -> dict[s
     if status != "CREATING" or record.warm:
         warming = "UPDATING" if status == "CREATING" else "ACTIVE"
         description["WarmThroughput"] = described_warm_throughput(record, warming)
-    if record.key_arn:
-        key = record.key_arn
-        if not key.startswith("arn:"):
-            key = f"arn:aws:kms:{call.client.region()}:{ACCOUNT}:key/{key}"
-        description["SSEDescription"] = {
-            "Status": "ENABLED",
-            "SSEType": "KMS",
-            "KMSMasterKeyArn": key,
-        }
+    description |= described_encryption(call, record)
     for index in record.indexes:
         _add_index(description, index, catalog.size_of(record.entries_in(index)), status, now)
     description |= described_streams(record, description["TableArn"])
@@ -319,6 +311,7 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     if record is not None and not (call.is_retry and _schema_of(record) == _schema_of(initial)):
         raise _already_exists(name)
     if record is None:
+        check_encryption(call, request.sse_specification)
         if request.vector_indexes:
             check_cluster(call.node)
         yield from deleted_tables.check_name_reusable(call, name)
@@ -431,6 +424,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     stored, old = yield from call.api.catalog.read(call, name, AccessLevel.ADMIN)
     if stored is None or old is None:
         raise not_found(name)
+    check_encryption(call, request.sse_specification)
     if any(update.create for update in request.vector_index_updates or ()):
         check_cluster(call.node)
     if creations_and_deletions(request):

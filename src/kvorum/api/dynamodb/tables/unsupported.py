@@ -2,16 +2,9 @@
 
 Operations that describe or disable such a feature succeed. Operations that need the feature fail
 with an error that AWS clients know.
-
-Point-in-time recovery counts as enabled while ``kvorum backup --continuous`` reports to the nodes.
-A table's own setting overrides that status, because Terraform waits until it reads back what it has
-set. The setting does not affect backups, and restorable times come only from the service.
 """
 
-from math import ceil
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from kvorum.api.dynamodb.api_call import ApiCall, Operation
 from kvorum.api.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
@@ -21,13 +14,9 @@ from kvorum.api.dynamodb.schema import request_types
 from kvorum.api.dynamodb.schema.request_validation import decode
 from kvorum.api.dynamodb.store.catalog import TableRecord, not_found
 from kvorum.api.dynamodb.tables.alternatives import not_supported
-from kvorum.api.dynamodb.tables.operations import change, checked_name
+from kvorum.api.dynamodb.tables.operations import checked_name
 from kvorum.api.dynamodb.tables.tags import table_name_in_arn
-from kvorum.base.durations import RESTORE_PRECISION
-from kvorum.features.backup.reader import BackupReader
 from kvorum.model.users import MONITOR, AccessLevel
-
-RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
 
 
 def existing_table(
@@ -37,62 +26,16 @@ def existing_table(
     name = checked_name(table_name)
     _, record = yield from call.api.catalog.read(call, name, AccessLevel.READ)
     if record is None:
-        raise not_found(name) if missing == RESOURCE_NOT_FOUND else _no_table(name)
+        raise not_found(name) if missing == RESOURCE_NOT_FOUND else no_table(name)
     return record
 
 
-def _no_table(name: str) -> Failure:
+def no_table(name: str) -> Failure:
     """Return the error that backup operations report for a missing table."""
     return Failure("TableNotFoundException", f"Table not found: {name}")
 
 
 # Backups.
-
-
-def describe_continuous_backups(call: ApiCall) -> Steps[bytes]:
-    """DescribeContinuousBackups: report the times that the backup service last reported."""
-    request = decode(request_types.NamedTable, call.body)
-    return _described(
-        call, (yield from existing_table(call, request.table_name, "TableNotFoundException"))
-    )
-
-
-def update_continuous_backups(call: ApiCall) -> Steps[bytes]:
-    """UpdateContinuousBackups: store the point-in-time recovery setting, which has no effect."""
-    request = decode(request_types.UpdateContinuousBackups, call.body)
-    specification = request.point_in_time_recovery_specification
-    days = specification.recovery_period_in_days or RECOVERY_DAYS
-    name = checked_name(request.table_name)
-
-    def changed(record: TableRecord) -> TableRecord:
-        recovery_days = days if specification.point_in_time_recovery_enabled else 0
-        return msgspec.structs.replace(
-            record, recovery_days=recovery_days, recovery_declined=not recovery_days
-        )
-
-    try:
-        return _described(call, (yield from change(call, name, changed)))
-    except Failure as failure:
-        raise _no_table(name) if failure.name == RESOURCE_NOT_FOUND else failure from None
-
-
-def _described(call: ApiCall, record: TableRecord) -> bytes:
-    """Build a table's ContinuousBackupsDescription."""
-    period = call.node.feature(BackupReader).restorable.period
-    is_enabled = record.recovery_days or (period is not None and not record.recovery_declined)
-    recovery: dict[str, Any] = {
-        "PointInTimeRecoveryStatus": "ENABLED" if is_enabled else "DISABLED"
-    }
-    if record.recovery_days:
-        recovery["RecoveryPeriodInDays"] = record.recovery_days
-    if is_enabled and period is not None:
-        earliest = max(period.earliest, ceil(record.created) + RESTORE_PRECISION.us // 1_000_000)
-        if earliest <= period.latest:
-            recovery["EarliestRestorableDateTime"] = earliest
-            recovery["LatestRestorableDateTime"] = period.latest
-    # AWS reports continuous backups as enabled for every table.
-    description = {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
-    return encode({"ContinuousBackupsDescription": description})
 
 
 def create_backup(call: ApiCall) -> Steps[bytes]:
@@ -182,7 +125,6 @@ def _resource(call: ApiCall) -> Steps[str]:
 OPERATIONS: Final[dict[bytes, Operation]] = {
     b"CreateBackup": create_backup,
     b"DeleteResourcePolicy": delete_resource_policy,
-    b"DescribeContinuousBackups": describe_continuous_backups,
     b"DescribeContributorInsights": describe_contributor_insights,
     b"DescribeKinesisStreamingDestination": describe_kinesis_streaming_destination,
     b"GetResourcePolicy": get_resource_policy,
@@ -193,6 +135,5 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"ListImports": _empty_list("ImportSummaryList"),
     b"PutResourcePolicy": put_resource_policy,
     b"RestoreTableToPointInTime": restore_table_to_point_in_time,
-    b"UpdateContinuousBackups": update_continuous_backups,
     b"UpdateContributorInsights": update_contributor_insights,
 }

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from kvorum.api.dynamodb.leader_functions import decode_item
 from kvorum.api.dynamodb.schema.attribute_values import Item
 from kvorum.api.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
+from kvorum.api.dynamodb.store.index_maintenance import StorageKey, digest_of, index_position
 from kvorum.api.emulator.behaviors import Behavior
 from kvorum.api.emulator.explanations import Explainer
 from kvorum.api.emulator.item_calls import Part
@@ -130,7 +130,7 @@ class StaleReads:
         key = table.schema.key_in(item)
         if index is not None and index.keys.vector is not None:
             return b"" if index.keys.project(item) is None else digest_of(key)
-        entry = key if index is None else index_entry_key(index.schema, item, digest_of(key))
+        entry = key if index is None else index_position(index.schema, item, digest_of(key))
         engine_key = self._node.requests.locator.engine_key
         return b"" if entry is None else engine_key((index or table).id, *entry)
 

@@ -92,7 +92,8 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
    Trace: ``concurrent_additions``.
 
 9. **Retried writes are recognized by put id instead of by client session.** The ids are kept for a
-   limited time. An older retry gets an unknown outcome, and is never executed twice.
+   limited time, even if their entries are compacted sooner (``saved_put_ids.py``). An older retry
+   gets an unknown outcome, and is never executed twice.
    Trace: ``write_is_retried_after_failover``.
 
 10. **Only the leader stores a commit index.** A follower applies entries as soon as it learns that

@@ -8,7 +8,7 @@ with the partition's position on the ring, and its body has these little-endian 
     u64 prev_term         the term of that entry
     u64 commit_index      the leader's commit index
     u64 min_match_index   the highest index that every replica is known to have
-    u8  flags             IN_SYNC, LOG_START and HAS_CHECKS
+    u8  flags             IN_SYNC, LOG_START, HAS_CHECKS and HAS_SAVED_IDS
     with HAS_CHECKS:      u32 length, then the checks (``cross_checks.py``)
     for each entry:       u32 length, then the entry (``entry.py``)
 
@@ -39,6 +39,9 @@ LOG_START: Final = 2
 # The request flag 4 is retired, and must not be reused.
 # Request flag: checks of the leader's reads take the place of the first entry.
 HAS_CHECKS: Final = 8
+# Request flag, with LOG_START: the puts of some earlier entries can still be retried, so a receiver
+# that skips those entries must copy their ids (``saved_put_ids.py``). 0.8.0 ignores the flag.
+HAS_SAVED_IDS: Final = 16
 
 STALE_TERM: Final = 1  # Rejection: the receiver is in a higher term than the sender.
 # Rejection: the receiver has no entry that matches ``prev_index`` and ``prev_term``.

@@ -184,6 +184,10 @@ class Elections:
         self._election_of(log.partition).reset()
         self._on_leader(log)
 
+    def reset_timeout(self, partition: int) -> None:
+        """Allow an election at once, and forget the backoff of the earlier ones."""
+        self._election_of(partition).reset()
+
     def on_topology(self, changed: list[int]) -> None:
         """Allow an election at once in the partitions whose assignments have changed."""
         for partition in changed:

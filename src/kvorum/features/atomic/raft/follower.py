@@ -1,7 +1,10 @@
 """The follower's side of log replication (section 5.3)."""
 
+from collections.abc import Callable
+
 from kvorum.features.atomic.raft.append_entries import (
     HAS_CHECKS,
+    HAS_SAVED_IDS,
     IN_SYNC,
     LOG_MISMATCH,
     LOG_START,
@@ -25,9 +28,16 @@ from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
 class RaftFollower:
     """Stores and applies the entries that the leaders of this node's Raft groups send."""
 
-    __slots__ = ("_core", "_elections", "_env", "_groups")
+    __slots__ = ("_copy_put_ids", "_core", "_elections", "_env", "_groups")
 
-    def __init__(self, core: Core, groups: RaftGroups, elections: Elections) -> None:
+    def __init__(
+        self,
+        core: Core,
+        groups: RaftGroups,
+        elections: Elections,
+        copy_put_ids: Callable[[RaftLog], None],
+    ) -> None:
+        self._copy_put_ids = copy_put_ids
         self._core = core
         self._env = core.env
         self._groups = groups
@@ -81,13 +91,15 @@ class RaftFollower:
                     if log.starts_after(prev_index, prev_term):
                         retry_after = 0
                     return _rejection(LOG_MISMATCH, log, retry_after)
-                self._restart_log(log, prev_index, prev_term)
+                self._restart_log(log, prev_index, prev_term, flags)
                 log.append_entries(prev_index, prev_term, entries)
         except RecordInvalid as error:
             return MALFORMED, str(error).encode()
         if flags & IN_SYNC:
             log.truncate_stale(prev_index + len(entries), term)
-        if flags & IN_SYNC and log.in_sync_epoch != epoch:
+        if log.saved_put_ids.is_awaited:
+            self._copy_put_ids(log)
+        elif flags & IN_SYNC and log.in_sync_epoch != epoch:
             log.in_sync_epoch = epoch
             log.save()
         groups.state_machine.apply(log, min(commit_index, prev_index + len(entries)))
@@ -111,9 +123,11 @@ class RaftFollower:
             return Comparison.UNKNOWN
         return self._groups.cross_checks.compare(checks)
 
-    def _restart_log(self, log: RaftLog, prev_index: int, prev_term: int) -> None:
+    def _restart_log(self, log: RaftLog, prev_index: int, prev_term: int, flags: int) -> None:
         """Discard the local log, and restart it at the oldest entry that the leader can send."""
         core = self._core
+        if flags & HAS_SAVED_IDS and prev_term:
+            log.saved_put_ids.open_gap(prev_index)
         if self._groups.primary_region.is_moving_here:
             log.become_non_voting()
             log.start_after(prev_index, prev_term, core.peer_clocks.latest_wall)

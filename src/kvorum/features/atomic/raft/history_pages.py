@@ -12,6 +12,7 @@ from kvorum.features.atomic.raft.entry import checked_records, log_key, term_and
 from kvorum.features.atomic.raft.history import Horizon, spared_key
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
+from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.store import Store
 from kvorum.wire.messages.log_history import HistoryExtent
 
@@ -104,7 +105,11 @@ class HistoryPage:
         """Add the entries up to ``last`` that are still in the log, which all tables share."""
         partition, first = self._log.partition, self._log.first_stored_index
         reached = Horizon(last)
-        for index, entry in self._scan(log_key(partition, first), log_key(partition, last + 1)):
+        try:
+            entries = self._scan(log_key(partition, first), log_key(partition, last + 1))
+        except EngineDamaged:
+            entries = self._read_until_damage(last)
+        for index, entry in entries:
             if index != reached.log_index:
                 break
             self._add(self._unread.table_of(entry), index, entry)
@@ -112,6 +117,22 @@ class HistoryPage:
         self.has_met_damage = reached.log_index == last
         for table_id in self._horizons:
             self._lower(table_id, reached)
+
+    def _read_until_damage(self, last: int) -> list[tuple[int, bytes]]:
+        """Like ``_scan``, for a log with an unreadable entry, which makes a whole scan fail.
+
+        The receiver may need one of the later entries to repair its own log.
+        """
+        self.read_count = self.read_bytes = 0
+        entries = []
+        for index in range(last, self._log.first_stored_index - 1, -1):
+            entry = self._store.get(log_key(self._log.partition, index))
+            if not entry or self._is_full():
+                break
+            entries.append((index, entry))
+            self.read_count += 1
+            self.read_bytes += len(entry)
+        return entries
 
     def _read_spared(self, table_id: bytes, last: int) -> None:
         """Add one table's spared entries up to ``last``, as far as the page has room."""

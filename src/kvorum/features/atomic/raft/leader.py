@@ -42,6 +42,7 @@ from kvorum.base.overrides import override
 from kvorum.base.thresholds import APPEND_BYTES_MAX
 from kvorum.features.atomic.raft.append_entries import (
     HAS_CHECKS,
+    HAS_SAVED_IDS,
     IN_SYNC,
     LOG_MISMATCH,
     LOG_START,
@@ -712,9 +713,9 @@ class RaftLeader:
             size += len(entry)
         prev_index, last_index = first - 1, first - 1 + len(entries)
         prev_term = self.term if prev_index >= self._term_start_index else log.term_at(prev_index)
-        flags = (IN_SYNC if last_index == end >= self._term_start_index else 0) | (
-            LOG_START if prev_index == log.compacted_index else 0
-        )
+        flags = IN_SYNC if last_index == end >= self._term_start_index else 0
+        if prev_index == log.compacted_index:
+            flags |= LOG_START | HAS_SAVED_IDS if log.saved_put_ids.is_in_use else LOG_START
         if checks is not None:
             checks += self.checks.between(first, last_index)
             if checks:

@@ -56,9 +56,12 @@ from kvorum.features.atomic.raft.history import (
     decode_history,
     encode_history,
     end_of_spared,
+    spared_key,
 )
 from kvorum.features.atomic.raft.log_prefetch import PREFETCHED_ENTRIES, prefetch_entries
+from kvorum.features.atomic.raft.saved_put_ids import PutIdPairs, SavedPutIds
 from kvorum.features.atomic.raft.terms import is_timed, leader_of_term
+from kvorum.features.atomic.raft.unread_changes import UNREAD_CATALOG_ID
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import NO_PUT_ID
@@ -184,6 +187,7 @@ class RaftLog:
         "put_ids_since",
         "retained_bytes",
         "role",
+        "saved_put_ids",
         "size_bytes",
         "term",
         "trimmed_tables",
@@ -247,6 +251,8 @@ class RaftLog:
         # Maps the unique id of each recent put to its log index, so that a retry of the put is
         # recognized and not written twice.
         self.index_by_put_id: dict[bytes, int] = {}
+        # The same for the recent puts whose entries are compacted, or will be before they are old.
+        self.saved_put_ids = SavedPutIds(store, partition, clock)
         # The positions up to which the log can later be compacted, oldest first.
         self._compaction_points: deque[_CompactionPoint] = deque()
         # The number of compaction points that are so old that clients no longer retry the puts that
@@ -258,8 +264,8 @@ class RaftLog:
         self._last_index_seen = 0
         # The time of the oldest entry on disk, or 0 if it is unknown.
         self.first_stored_time = 0
-        # Puts that were first sent before this time can be missing from ``index_by_put_id``, so
-        # their retries might not be recognized.
+        # The ids of puts that were first sent before this time are known only if they were saved
+        # (``features/atomic/forgotten_puts.py``).
         self.put_ids_since = 0
         # The last entry in which such a put can be.
         self.put_ids_after = 0
@@ -441,6 +447,20 @@ class RaftLog:
             self.report_missing(index)
         return entry or b""
 
+    def index_of_put(self, put_id: bytes) -> int:
+        """Return the index of a recent put's entry, or 0 if the log has no such entry."""
+        return self.index_by_put_id.get(put_id, 0) or self.saved_put_ids.index_by_id.get(put_id, 0)
+
+    def kept_entry(self, table_id: bytes, index: int) -> bytes:
+        """Like ``entry_at``, but also find an entry of a table that was spared (``history.py``)."""
+        if index >= self.first_stored_index:
+            return self.entry_at(index) if index <= self.last_index else b""
+        return (
+            self._store.get(spared_key(self.partition, table_id, index))
+            or self._store.get(spared_key(self.partition, UNREAD_CATALOG_ID, index))
+            or b""
+        )
+
     def has_unapplied_changes(self, table_id: bytes) -> bool:
         """Return whether an entry that has not been applied yet changes a record of a table."""
         return any(
@@ -587,6 +607,7 @@ class RaftLog:
         them. While the log is larger than ``bytes_max``, newer applied entries are compacted too.
         Return whether the log still has puts that are newer than ``before``.
         """
+        self.saved_put_ids.expire(before)
         points, compacted_before = self._compaction_points, self.compacted_index
         last_point_index = points[-1].index if points else compacted_before
         if last_point_index < self.last_index and (
@@ -628,9 +649,25 @@ class RaftLog:
         if self.compacted_index > compacted_before:
             # The state needs no sync of its own, because a restart would compact the log again.
             position = self._store.position
+            self.save_put_ids(self.compacted_index)
             self.save()
             self._store.buffer.postpone_sync(position)
-        return expired < len(points) or self._bytes_since_point > 0
+        return expired < len(points) or self._bytes_since_point > 0 or self.saved_put_ids.is_in_use
+
+    def save_put_ids(self, up_to: int) -> None:
+        """Make the ids of the recent puts up to an applied index independent of their entries.
+
+        This must precede the write of a state in which those entries are compacted. If there are
+        such ids, those of all applied entries are saved, so that a busy log needs few rows.
+        """
+        pairs: PutIdPairs = []
+        for put_id, index in self.index_by_put_id.items():
+            if index > (self.applied_index if pairs else up_to):
+                break
+            pairs.append((put_id, index))
+        for put_id, _ in pairs:
+            del self.index_by_put_id[put_id]
+        self.saved_put_ids.add(pairs)
 
     def compact_past(self, index: int) -> None:
         """Compact all applied entries, if a corrupt one at this index is still among them."""
@@ -639,6 +676,7 @@ class RaftLog:
         # If the last applied entry is the corrupt one, later entries decide elections anyway.
         self.compacted_term = self.term_at(self.applied_index) or self.compacted_term or 1
         self.compacted_index = self.applied_index
+        self.save_put_ids(self.compacted_index)
         size = sum([len(entry) for entry, _ in self.unapplied])
         self.retained_bytes += self.size_bytes - size
         self._clear_compaction_points()
@@ -659,8 +697,11 @@ class RaftLog:
 
     @property
     def oldest_put_time(self) -> int:
-        """When ``compact`` noted the oldest puts whose ids it still keeps. There must be some."""
-        return self._compaction_points[self._expired_points].created_at
+        """When ``compact`` noted the oldest puts whose ids it still keeps."""
+        points, time = self._compaction_points, self.saved_put_ids.oldest_time
+        if self._expired_points < len(points):
+            time = min(time, points[self._expired_points].created_at)
+        return time
 
     def _set_history(self, history: LogHistory) -> None:
         self.history = history
@@ -712,6 +753,7 @@ class RaftLog:
             "only a candidate may skip log indexes, just before it becomes the leader"
         )
         assert not self.unapplied, "skipping indexes must not discard entries"
+        self.save_put_ids(self.applied_index)
         self.compacted_index = self.last_index = self.applied_index = index
         self._track_changes_after(index)
         self.first_stored_index = index + 1
@@ -788,5 +830,6 @@ class RaftLog:
 
     def delete(self) -> None:
         """Delete the log and its state, because this node no longer stores the partition."""
+        self.saved_put_ids.delete()
         self._store.delete(raft_state_key(self.partition))
         self._store.drop_range(self._key(0), end_of_spared(self.partition))

@@ -28,6 +28,12 @@ class LogDrain:
         if groups.primary_region.is_here:
             self._last_indexes = dict.fromkeys(groups.undrained_partitions)
 
+    def on_applied_elsewhere(self, partition: int, index: int, term: int) -> None:
+        """Stop waiting if another owner has applied the awaited entries, or their replacements."""
+        awaited, log = self._last_indexes.get(partition), self._groups.loaded(partition)
+        if awaited is not None and log is not None and (index >= awaited or term > log.last_term):
+            del self._last_indexes[partition]
+
     def remaining(self) -> list[int]:
         """Load the next few Raft logs, and return the partitions that are not drained yet."""
         loaded = 0

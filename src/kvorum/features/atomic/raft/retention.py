@@ -61,12 +61,16 @@ class Retention:
         "_unopened",
         "bytes_max",
         "count_budget",
+        "retry_window_us",
         "unread",
     )
 
     def __init__(self, store: Store, unread: UnreadChanges) -> None:
         self._store = store
         self.unread = unread
+        # Changes that no consumer can read are kept this long if their puts can still be retried,
+        # because the response to a retry is rebuilt from its entry.
+        self.retry_window_us = 0
         # How many more log entries may be read in this interval to measure each table's stored
         # changes.
         self.count_budget: int = COUNTED_PER_SECOND
@@ -125,6 +129,8 @@ class Retention:
                 excess = self._excess(log, log_count)
             if seeks_unread and not excess:
                 until = self._add_unread(log, excess)
+                if log.saved_put_ids.is_in_use and self.retry_window_us:
+                    until = min(until, wall - self.retry_window_us)
             for table_id, table in log.history.tables.items():
                 due_before = max(before, until) if table_id in excess else before
                 if table.spared_bytes and table.spared_since < due_before:

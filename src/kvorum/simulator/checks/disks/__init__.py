@@ -1,1 +1,1 @@
-"""Checkers for damaged, full and rolled-back disks, and the layout of their files."""
+"""Checkers for damaged, full and rolled-back disks."""

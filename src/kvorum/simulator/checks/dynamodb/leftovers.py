@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from kvorum.api.dynamodb.leader_functions import decode_entry
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.model.dynamodb_cuts import undo_of
 from kvorum.model.dynamodb_locks import COMMIT_RECORD_PREFIX, lock_of
 from kvorum.model.dynamodb_names import parse_storage_name
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, table_id_of
@@ -45,6 +46,13 @@ def leftovers(world: World, items: dict[str, int], is_undisturbed: bool) -> Iter
             yield f"left behind: the index {table} has {count} entries for {expected} items"
         elif claims[table, expected] > expected:
             world.exemptions.use(exemption)
+
+
+def undo_values(world: World) -> Iterator[str]:
+    """Describe the items that have undo values, which an idle cluster removes within seconds."""
+    for table, key, value in _values_on_leaders(world):
+        if undo_of(value.data) is not None:
+            yield f"left behind: {key!r} of {table} still has undo values"
 
 
 def _values_on_leaders(world: World) -> Iterator[tuple[str, bytes, Value]]:

@@ -1,6 +1,6 @@
 """Checks that the cluster forgets a dead member only if no data depends on it.
 
-Forgetting may lose a write for which the client asked for a single disk. Every other write that the
+Forgetting may lose a write whose own request has asked for ``w=1``. Every other write that the
 member has acknowledged must survive, even if its other disks were destroyed or forgotten. The
 member's copies of such writes therefore still count, so the checker ``lost`` reports their absence.
 """

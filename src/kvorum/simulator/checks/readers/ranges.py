@@ -66,21 +66,23 @@ class RangeAgreement:
             world.all_machines[owner].should_run = False
             world.all_machines[owner].kill()
         world.schedule.run_until(world.schedule.now + FAILURE_DETECTION_US)
-        self._compare(records, survivors, "while its owners in this region are down")
+        self._compare(records, survivors, "while its owners in this region are down", sloppy=True)
 
-    def _compare(self, records: list[Write], members: list[int], situation: str) -> None:
+    def _compare(
+        self, records: list[Write], members: list[int], situation: str, sloppy: bool | None = None
+    ) -> None:
         world = self._world
         if not members:
             return
         member = self._random.choice(members)
         client = world.add_client(only=member, region=world.all_machines[member].region)
         for _ in range(ATTEMPTS):
-            by_gets = self._read_by_gets(client, records)
+            by_gets = self._read_by_gets(client, records, sloppy)
             if by_gets is None:
                 # The gets failed, so there is nothing to compare the range read with.
                 world.exemptions.use(Exemption.FAILED_REQUEST, *(one.name for one in records))
                 return
-            by_range = self._read_by_range(client, records[0])
+            by_range = self._read_by_range(client, records[0], sloppy)
             if by_range == by_gets:
                 world.count(f"ranges compared with gets {situation}")
                 return
@@ -94,20 +96,24 @@ class RangeAgreement:
             f"returns {_describe(by_range)}, and gets return {_describe(by_gets)}"
         )
 
-    def _read_by_gets(self, client: SimulatedClient, records: list[Write]) -> Values | None:
+    def _read_by_gets(
+        self, client: SimulatedClient, records: list[Write], sloppy: bool | None
+    ) -> Values | None:
         values: Values = {}
         for record in records:
             table, key, sort_key = _names(record)
-            get = make_get(table, key, sort_key, None, None)
+            get = make_get(table, key, sort_key, None, sloppy)
             if not self._send(client, get):
                 return None
             if get.outcome().values:
                 values[sort_key.encode()] = sorted(get.outcome().values)
         return values
 
-    def _read_by_range(self, client: SimulatedClient, record: Write) -> Values | None:
+    def _read_by_range(
+        self, client: SimulatedClient, record: Write, sloppy: bool | None
+    ) -> Values | None:
         table, key, _ = _names(record)
-        query = range_query(key, None, None, False, None, None)
+        query = range_query(key, None, None, False, None, sloppy)
         walk = RangeWalk(table, query, PAGE_ROWS, BYTES)
         walk.caveats.warn = lambda _: self._world.count("range warnings")
         values: Values = {}

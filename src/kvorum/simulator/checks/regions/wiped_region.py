@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from kvorum.client.results import Found
 from kvorum.simulator.checks.key_history import KeyHistory
 from kvorum.simulator.checks.replicas.convergence import record_at
-from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -69,10 +68,7 @@ class WipedRegionChecker:
             return
         missing = known[history.key] & self._held_elsewhere(history, region) & ~seen
         if missing:
-            self._world.fail_unless(
-                # A fallback node cannot know whether it is missing writes.
-                Exemption.STALE_READ.when(found.fallback_read),
-                name,
+            self._world.fail(
                 f"renewed: a get of {name} in a region with new disks misses "
                 f"{history.names_of(missing)}, which all owners elsewhere have",
             )

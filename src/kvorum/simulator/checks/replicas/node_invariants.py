@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.features.read_your_writes import ReadYourWritesGet, RemoteReplicaRead
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.protocol.requests.quorum_read import RemoteState
+from kvorum.protocol.requests.quorum_read import QuorumRead, RemoteState
 from kvorum.wire.batch_client import Link, ReplyHandler
 
 if TYPE_CHECKING:
@@ -75,8 +75,7 @@ def check_not_stuck(process: "Process") -> None:
         return
     if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
         return  # The request is not stuck, because a timer will make it read the replicas again.
-    # Compiled abstract classes share one cache, so ``isinstance`` can miss a ``QuorumRead``.
-    if getattr(oldest, "remote_state", None) is RemoteState.PAUSED:
+    if isinstance(oldest, QuorumRead) and oldest.remote_state is RemoteState.PAUSED:
         return  # Likewise, a timer will make it read the other regions again.
     links = chain(env.links.values(), env.large_links.values())
     if any(_awaits_response(link, oldest) for link in links):
@@ -101,7 +100,7 @@ def check_not_stuck(process: "Process") -> None:
 def _awaits_response(link: Link, request: ReplyHandler) -> bool:
     """Return whether a request is waiting for a response from the peer at the end of ``link``.
 
-    A read that the request has sent to a remote region counts as well.
+    A read that the request has sent to a remote region or to a holder of hints counts as well.
     """
     # This check reads private queues, so that ``Link`` needs no accessors only for the simulator.
     batches = chain(link.in_flight, link.awaiting_sync_ack, link._unsent)  # noqa: SLF001
@@ -114,5 +113,6 @@ def _awaits_response(link: Link, request: ReplyHandler) -> bool:
     return any(
         handler is request
         or (isinstance(handler, RemoteRegionRead | RemoteReplicaRead) and handler.get is request)
+        or (isinstance(request, QuorumRead) and handler is request.hint_read)
         for handler in waiting
     )

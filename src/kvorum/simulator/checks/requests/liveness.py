@@ -1,21 +1,29 @@
 """Checks that an operation completes promptly whenever enough nodes are reachable.
 
 A client is *entitled* to service while it continuously reaches a running node that in turn reaches
-as many nodes as the operation needs. The operation must complete within ``LIMIT_US`` of the latest
-of three times: when the client became entitled, when the operation began, and when the last failure
-occurred anywhere. This means that no operation may wait for the failure detector. An operation that
-needs three nodes may take twice as long, because it may be forwarded repeatedly to nodes that reach
-only one other node, each of which waits for its connections. If there is such a node, a put that
-may move is excused for a third period, because its first attempts expire during these waits.
+as many nodes as the operation needs. For a get that is not sloppy, these must be owners of its key.
+The operation must complete within ``LIMIT_US`` of the latest of three times: when the client became
+entitled, when the operation began, and when the last failure occurred anywhere. This means that no
+operation may wait for the failure detector. An operation that needs three nodes may take twice as
+long, because it may be forwarded repeatedly to nodes that reach only one other node, each of which
+waits for its connections. If there is such a node, a put that may move is excused for a third
+period, because its first attempts expire during these waits.
+One more period is also allowed for a put that needs fallback nodes, because it first looks for
+owners, and for a get shortly after a failure, because it may wait for a node with hints.
 
 An operation that was entitled from its start must not be refused for lack of nodes either. Its
-coordinator has to wait until its connections are reestablished.
+coordinator has to wait until its connections are reestablished. Only a get that needs particular
+owners is refused at once in an outage, so it is entitled ``LIMIT_US`` later.
 
 A put that was sent to an unreachable node is in doubt, and may have to wait for that node, because
 data sent before a failure can arrive seconds later. A put is therefore checked only if it was
 entitled from its start, nothing has failed since shortly before, and the client had not just heard
 from the unreachable node. A client's writes of one key keep their order, so the time of a put
-counts from the end of the client's previous write of the key, which is checked by itself.
+counts from the end of the client's previous write of the key, which is checked by itself. A write
+with an unknown outcome ends at its timeout.
+
+A client reads its own writes. Its get may therefore be refused if fallback nodes have acknowledged
+its write of that key, and the write's coordinator does not reach enough owners.
 
 If only one direction of a path was cut, TCP backoff can delay the blocked data for as long again as
 the cut lasted, and the other side cannot distinguish this from a busy node. Such a path counts as
@@ -33,12 +41,13 @@ Only plans with ``prompt`` set are checked, because their disks, network and pro
 The limit applies to the default durations, and grows with scaled ones.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.base.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT, WITNESS_WAIT
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
-from kvorum.errors import QuorumNotMet
+from kvorum.errors import OutcomeUnknown, QuorumNotMet
+from kvorum.model.key_hashing import engine_key
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.client_frames import READ_FIRST
@@ -59,13 +68,11 @@ DYNAMODB_READS: Final = ("GetItem", "BatchGetItem", "Query", "Scan", "GetRecords
 NEVER: Final = 1 << 62
 
 
-def _follows_another_write(operation: "WorkloadOperation") -> bool:
-    return any(
-        other.name == operation.name
-        and isinstance(other.request, Put)
-        and other.started_at < operation.started_at
-        for other in operation.client.pending
-    )
+class _Quorum(NamedTuple):
+    """How many of which members an operation needs."""
+
+    size: int
+    members: tuple[int, ...]
 
 
 class LivenessChecker:
@@ -75,10 +82,9 @@ class LivenessChecker:
         self._world = world
         # By host and member: since when the host has been able to reach the member, or ``NEVER``.
         self._reachable_since: dict[tuple[int, int], int] = {}
-        # By client host and number of nodes needed: since when the client has been able to reach
-        # that many nodes through one coordinator. This cache is cleared whenever reachability is
-        # sampled.
-        self._entitled: dict[tuple[int, int], int] = {}
+        # By client host and quorum: since when the client has been able to reach that quorum
+        # through one coordinator. This cache is cleared whenever reachability is sampled.
+        self._entitled: dict[tuple[int, _Quorum], int] = {}
         self._failed_at = 0  # When a node last became unreachable.
         # By host and member: since when traffic between the two has been blocked in only one
         # direction.
@@ -99,6 +105,11 @@ class LivenessChecker:
         self._reported: dict[WorkloadOperation, None] = {}
         # For each pending put: when it was last seen behind an earlier write of its key.
         self._queued_at: dict[WorkloadOperation, int] = {}
+        # By client host and record: the timeout of the last write with an unknown outcome.
+        self._in_doubt_until: dict[tuple[int, str], int] = {}
+        # By client host, table and partition key: the coordinator of the last write that needed
+        # fallback nodes.
+        self._hinted_by: dict[tuple[int, str, bytes], int] = {}
         self._sample()
 
     def _sample(self) -> None:
@@ -163,21 +174,23 @@ class LivenessChecker:
             self._jumped_at[member] = world.schedule.now
         self._clock_errors[member] = error_us
 
-    def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
+    def _entitled_since(self, client: "SimulatedClient", quorum: _Quorum) -> int:
         """Return the time since which the client has been able to reach a quorum through a node."""
-        best = self._entitled.get((client.host, needed))
+        best = self._entitled.get((client.host, quorum))
         if best is None:
-            best = self._entitled[client.host, needed] = self._find_entitled_since(client, needed)
+            best = self._entitled[client.host, quorum] = self._find_entitled_since(client, quorum)
         return best
 
     def _find_entitled_since(
-        self, client: "SimulatedClient", needed: int, excuses_starts: bool = True
+        self, client: "SimulatedClient", quorum: _Quorum, excuses_starts: bool = True
     ) -> int:
-        best, host = NEVER, client.host
-        for member in [client.only] if client.only else self._world.machines:
+        best, host, needed = NEVER, client.host, quorum.size
+        for member in quorum.members:
+            if client.only and member != client.only:
+                continue
             reached = sorted(
                 self._reachable_since.get((member, other), NEVER)
-                for other in self._world.machines
+                for other in quorum.members
                 if other != member
             )
             others = reached[needed - 2] if needed > 1 else 0
@@ -192,6 +205,29 @@ class LivenessChecker:
         self._check(operation)
         self._reported.pop(operation, None)
         self._queued_at.pop(operation, None)
+        put, host = operation.request, operation.client.host
+        if not isinstance(put, Put) or operation.table.atomic:
+            return
+        if isinstance(put.error, OutcomeUnknown):
+            self._in_doubt_until[host, operation.name] = put.deadline
+        elif put.error is None:
+            stored = put.outcome()
+            if stored.fallbacks_acked and stored.primaries_acked < (
+                put.options.w or operation.table.w
+            ):
+                self._hinted_by[host, put.table, put.partition_key] = stored.coordinator
+
+    def _needs_own_hinted_write(self, operation: "WorkloadOperation", quorum: _Quorum) -> bool:
+        """Return whether a get must include a write whose coordinator lacks a read quorum."""
+        get = operation.request
+        if not isinstance(get, Get):
+            return False
+        holder = self._hinted_by.get((operation.client.host, get.table, get.partition_key))
+        if holder is None:
+            return False
+        since = operation.started_at - self._world.plan.stretched(LIMIT_US)
+        reached = [self._reachable_since.get((holder, one), NEVER) for one in quorum.members]
+        return sum([at <= since for at in reached]) < quorum.size
 
     def _is_served_since(self, host: int, member: int, time: int) -> bool:
         """Return whether a member was reachable, and all nodes but one have reached each other."""
@@ -237,29 +273,36 @@ class LivenessChecker:
         )
 
     def _check(self, operation: "WorkloadOperation") -> None:
-        request = operation.request
+        request, members = operation.request, tuple(self._world.machines)
         if isinstance(request, Put):
             needed = request.options.w or operation.table.w
             if request.flags & READ_FIRST and not operation.table.sloppy:
                 needed = max(needed, operation.table.r)
         elif isinstance(request, Get):
             needed = request.r or operation.table.r
+            if not (operation.table.atomic or operation.table.sloppy_reads):
+                members = self._owners_for(request)
         else:
             return
-        since = self._entitled_since(operation.client, needed)
+        quorum = _Quorum(needed, members)
+        since = self._entitled_since(operation.client, quorum)
+        if 0 < since < NEVER and len(members) < len(self._world.machines):
+            since += self._world.plan.stretched(LIMIT_US)
         if operation.started_at >= since and isinstance(request.error, QuorumNotMet):
             took = self._world.schedule.now - since
-            self._world.fail(
+            self._world.fail_unless(
+                Exemption.OWN_HINTED_WRITE.when(self._needs_own_hinted_write(operation, quorum)),
+                "",
                 f"refused: {operation.kind} {operation.name} of {operation.client.name} failed "
                 f"although {needed} nodes have been reachable for {took // 1000} ms: "
-                f"{request.error}"
+                f"{request.error}",
             )
         is_atomic = operation.table.atomic
         is_in_doubt = (isinstance(request, Put) and not is_atomic) and (
             operation.started_at < max(since, self._failed_at + FAILURE_NOTICED_US)
             or self._went_to_recently_seen_node(operation.client, request)
         )
-        if isinstance(request, Put) and _follows_another_write(operation):
+        if isinstance(request, Put) and self._follows_another_write(operation):
             self._queued_at[operation] = self._world.schedule.now
         began = max(operation.started_at, since, self._failed_at, self._queued_at.get(operation, 0))
         if isinstance(request, Put) and request.connection is not None:
@@ -272,10 +315,9 @@ class LivenessChecker:
             if is_in_doubt:
                 self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))
                 return
-            may_move = isinstance(request, Put) and request.repeatable and not is_atomic
-            is_searching = may_move and needed > 2 and self._stranded_at >= began
-            if is_searching and took <= limit_us + self._world.plan.stretched(LIMIT_US):
-                self._world.exemptions.use(Exemption.EXPIRED_ATTEMPTS.when(request.done))
+            excuses = self._excuses(operation, request, needed, began)
+            if excuses and took <= limit_us + len(excuses) * self._world.plan.stretched(LIMIT_US):
+                self._world.exemptions.use(excuses[0].when(request.done))
                 return
             self._reported[operation] = None
             self._world.fail(
@@ -283,11 +325,49 @@ class LivenessChecker:
                 f"been pending for {took // 1000} ms although {needed} nodes are reachable"
             )
         elif request.done and took <= limit_us < self._world.schedule.now - operation.started_at:
-            self._count_excused_wait(operation, needed, self._world.schedule.now - limit_us)
+            self._count_excused_wait(operation, quorum, self._world.schedule.now - limit_us)
 
-    def _count_excused_wait(self, operation: "WorkloadOperation", needed: int, due: int) -> None:
+    def _follows_another_write(self, operation: "WorkloadOperation") -> bool:
+        in_doubt_until = self._in_doubt_until.get((operation.client.host, operation.name), 0)
+        return self._world.schedule.now < in_doubt_until or any(
+            other.name == operation.name
+            and isinstance(other.request, Put)
+            and other.started_at < operation.started_at
+            for other in operation.client.pending
+        )
+
+    def _excuses(
+        self, operation: "WorkloadOperation", request: Get | Put, needed: int, began: int
+    ) -> list[Exemption]:
+        """Return the reasons for which a request may take one more period each."""
+        world = self._world
+        if operation.table.atomic:
+            return []
+        if isinstance(request, Get):
+            has_hints = any(one.node.hint_holders.is_active for one in world.running)
+            is_recent = began < self._failed_at + FAILURE_NOTICED_US + 2 * LIMIT_US
+            return [Exemption.SILENT_HOLDER] if has_hints and is_recent else []
+        excuses = []
+        if request.repeatable and needed > 2 and self._stranded_at >= began:
+            excuses.append(Exemption.EXPIRED_ATTEMPTS)
+        owners = _Quorum(needed, self._owners_for(request))
+        if self._entitled_since(operation.client, owners) > began:
+            excuses.append(Exemption.SEARCH_FOR_OWNERS)
+        return excuses
+
+    def _owners_for(self, request: Get | Put) -> tuple[int, ...]:
+        world = self._world
+        if not request.table_id:
+            return ()  # The client has yet to learn the table.
+        return world.owners_of(
+            engine_key(world.ring.hash_key, request.table_id, request.partition_key, b"")
+        )
+
+    def _count_excused_wait(
+        self, operation: "WorkloadOperation", quorum: _Quorum, due: int
+    ) -> None:
         """Record why an operation was allowed to wait, if it could have been served by ``due``."""
-        reachable_at = self._find_entitled_since(operation.client, needed, excuses_starts=False)
+        reachable_at = self._find_entitled_since(operation.client, quorum, excuses_starts=False)
         if max(reachable_at, self._failed_at) < due:
             was_queued = self._queued_at.get(operation, 0) >= due
             self._world.exemptions.use(

@@ -6,6 +6,8 @@ resolve either way. All other cases have a definite outcome, which these checker
 
 - ``let in``: a node accepted a revoked or unknown key, or served a user without permission.
 - ``locked out``: a node refused a user who has permission.
+- ``repeated key``: a new key equals an earlier one, which may have leaked.
+- ``fragile revocation``: a revocation succeeded, although a failover or a lost disk would undo it.
 - ``impostor``: a node accepted a caller as a member without a member's certificate.
 - ``users differ``: the members disagree about the users after all faults were healed.
 """
@@ -14,6 +16,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.connections.authorization import Caller
@@ -68,6 +71,7 @@ class UserKey(NamedTuple):
     user: str
     serial: int
     issue: UserEdit | None
+    key: str
 
     @property
     def name(self) -> str:
@@ -80,6 +84,7 @@ class UserChecks:
     def __init__(self, world: "World") -> None:
         self._world = world
         self.changes: list[UserEdit] = []
+        self._first_members = world.ring.topology.members
         self._allows_losses = True  # Whether a member may lose a change with its disk.
         self._loss: Exemption | None = None  # The reason for the last such loss.
 
@@ -88,6 +93,31 @@ class UserChecks:
         self._check_decision(
             login, (member,), asked_at, admitted, self._world.all_machines[member].name
         )
+
+    def check_new_key(self, login: UserKey, earlier: Sequence[UserKey]) -> None:
+        if any(other.key == login.key for other in earlier):
+            self._world.fail(f"repeated key: {login.name} was issued before")
+
+    def check_success(self, change: UserEdit) -> None:
+        """Check that most machines of each region have stored a revocation that has succeeded.
+
+        The check ends when the members change, because nodes then disagree about them for a while.
+        """
+        if change.what not in ("end", "remove") and not (change.tables and not change.level):
+            return
+        world = self._world
+        topology = world.ring.topology
+        if topology.members != self._first_members:
+            return
+        for region in topology.regions:
+            members = [member for member in topology.members if member.region == region]
+            machines = FailureDomains(members)
+            informed = machines.count(one.id for one in members if one.id in change.known_to)
+            if 2 * informed <= machines.total:
+                world.fail(
+                    f"fragile revocation: only {informed} of {machines.total} machines have "
+                    f"stored the change {change.what} of {change.user}"
+                )
 
     def unequal(self) -> list[str]:
         """Describe members that disagree about the users, such as a member that has just joined."""

@@ -276,7 +276,9 @@ class WritabilityChecker:
             if not refused:
                 return
             chosen = [write for write, _ in refused]
-            world.schedule.run_until(world.schedule.now + CONNECT_US)
+            # On a slow link, the next try would queue behind the data of this one.
+            settled_at = max(world.schedule.now, world.network.all_arrived_at)
+            world.schedule.run_until(settled_at + CONNECT_US)
         for write, error in refused:
             self._fail(write, error)
 

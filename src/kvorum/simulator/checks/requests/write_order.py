@@ -6,7 +6,8 @@ A write *precedes* another write of the same key if it was acknowledged before t
 - ``not replaced``: a client's ``set`` or delete has left a preceding write of that client in place.
 
 The first rule has one exception. A last-write-wins table orders writes by the nodes' clocks, so two
-writes must be further apart than those clocks.
+writes must be further apart than those clocks, unless the earlier write is firm and the later write
+has read the key's owners.
 
 The second rule holds if the read quorum intersects the earlier write's quorum, and no fault has
 destroyed or moved data. A write with ``retry=True`` is exempt, because its duplicate can remain as
@@ -55,7 +56,7 @@ class WriteOrderChecker:
                     self._check_replacement(earlier, later, found)
                 elif self._must_replace(later, earlier):
                     self._world.fail_unless(
-                        self._why_not_replaced(earlier),
+                        self._why_not_replaced(earlier, later),
                         name,
                         f"not replaced: {later.text} has left {earlier.text}",
                     )
@@ -69,8 +70,11 @@ class WriteOrderChecker:
         """Check a get that returned ``earlier``. It may be stale, but ``later`` must win."""
         if clock <= context_clock(self._results[later].context):
             return
+        # A duplicate has a timestamp of its own, which only one owner may know.
+        is_duplicate = clock != context_clock(self._results[earlier].context)
+        must_know = self._must_have_read(later, earlier) and not is_duplicate
         self._world.fail_unless(
-            self.of_clocks(earlier.acked_at, later.sent_at),
+            None if must_know else self.of_clocks(earlier.acked_at, later.sent_at),
             later.name,
             f"reordered: {earlier.text} hides the later {later.text}",
         )
@@ -96,12 +100,25 @@ class WriteOrderChecker:
             return False
         return is_due and not self._is_reaped(earlier)
 
+    def _must_have_read(self, later: Write, earlier: Write) -> bool:
+        """Return whether a write has read a majority of the owners that kept a firm write."""
+        world, stored = self._world, self._results[later]
+        has_read = later.read_first and 2 * later.table.r > world.plan.n and not stored.partial_read
+        coordinators = (stored.coordinator, self._results[earlier].coordinator)
+        return (
+            has_read
+            and earlier.is_firm
+            and len({world.all_machines[member].region for member in coordinators}) == 1
+            and all(copy.unbroken for copy in earlier.copies)
+            and not self._is_reaped(earlier)
+        )
+
     def _is_reaped(self, write: Write) -> bool:
         """Return whether reads no longer see a tombstone, although a lagging owner may have it."""
         reaped = self._world.history.keys[write.key].reaped
         return any(version.bit & reaped for version in write.versions)
 
-    def _why_not_replaced(self, earlier: Write) -> Exemption | None:
+    def _why_not_replaced(self, earlier: Write, later: Write) -> Exemption | None:
         world, plan = self._world, self._world.plan
         has_fallbacks = earlier.table.sloppy and len(world.all_machines) > plan.n
         has_moved = world.ring.partition_of_engine_key(earlier.key) in world.moved_at
@@ -110,5 +127,6 @@ class WriteOrderChecker:
             world.ledger.losses(one, earlier.key, earlier.sent_at, BUFFERED) for one in owners
         )
         return Exemption.DUPLICATE_SIBLING.when(bool(earlier.retry)) or Exemption.STALE_READ.when(
-            has_fallbacks or has_moved or may_have_lost_it or bool(plan.regions)
+            (has_fallbacks or has_moved or may_have_lost_it or bool(plan.regions))
+            and not self._must_have_read(later, earlier)
         )

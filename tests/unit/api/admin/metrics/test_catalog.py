@@ -37,6 +37,7 @@ NON_GAUGE_FIELDS = (
     "irreplaceable", "damage", "certificate_problem", "cluster_file_id",
     "uses_reserve", "transfer_rate", "transfer_limit", "non_voting", "restrictions",
     "limits_reached", "disk_shared_with", "layout", "converted_percent", "conversion_obstacle",
+    "converting", "rollback_limits",
     "catch_up_awaits", "has_synced_writes", "timed_terms",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",

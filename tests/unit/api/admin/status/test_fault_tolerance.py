@@ -11,8 +11,9 @@ from kvorum.api.admin.status.fault_tolerance import (
     impact_of_stopping,
     margin_of,
     margin_without,
-    tables_without_quorum,
+    refusals_in,
 )
+from kvorum.api.admin.status.read_quorums import Readers
 from kvorum.client.inspection_results import TableDescription
 from tests.support.machine_topologies import machines_topology
 from tests.support.members import some_topology
@@ -35,7 +36,14 @@ def table(name: str = "default", **settings: Any) -> TableDescription:
 
 PLAIN, ATOMIC = table(), table("seats", resolution="atomic")
 STRICT, LOOSE = table("orders", sloppy=False, r=1, w=3), table("views", r=1, w=1)
+CACHE = table("cache", extra_options={"sloppy_reads": True})
+NO_READS = "some reads are refused, but writes continue"
 NOTHING = "nothing can be read or written"
+
+
+def tables_without_quorum(topology, tables, up) -> list[str]:
+    reads, writes = refusals_in(topology, tables, up)
+    return [table.name for table in tables if table.name in reads + writes]
 
 
 @pytest.mark.wording("how the report is composed from clauses")
@@ -58,15 +66,22 @@ NOTHING = "nothing can be read or written"
          f"1 node. If the node fails, {NOTHING}. Add 2 nodes."),
         (2, 3, 0, [STRICT],
          "Each record has only 2 replicas instead of 3. Writes with w=3 are acknowledged by only "
-         f"2 nodes. If one more node fails, {NOTHING}. Add a node."),
+         "2 nodes. If one more node fails, writes are refused, but gets continue. Add a node."),
         (1, 1, 0, [PLAIN], f"If the node fails, {NOTHING}."),
         (2, 2, 0, [PLAIN], f"If one node fails, {NOTHING}."),
-        (3, 2, 0, [PLAIN, ATOMIC], "If one node fails, some requests for table seats are refused."),
+        (3, 2, 0, [CACHE, ATOMIC], "If one node fails, some requests for table seats are refused."),
+        (3, 2, 0, [PLAIN, ATOMIC],
+         "If one node fails, some requests for table seats are refused; some reads of table "
+         "default are refused, but not writes."),
         (4, 4, 1, [PLAIN, ATOMIC],
          "All tables remain available. If one more node fails, requests for table seats are "
          "refused."),
-        (4, 3, 1, [PLAIN], "All tables remain available."),
-        (3, 3, 0, [PLAIN, STRICT], "If one node fails, requests for table orders are refused."),
+        (4, 3, 1, [PLAIN], f"All tables remain available. If one more node fails, {NO_READS}."),
+        (4, 3, 1, [CACHE], "All tables remain available."),
+        (5, 3, 2, [PLAIN], f"{NO_READS.capitalize()}."),
+        (5, 3, 2, [PLAIN, CACHE], "Some reads of table default are refused, but not writes."),
+        (3, 3, 0, [PLAIN, STRICT],
+         "If one node fails, writes to table orders are refused, but not gets."),
     ],
 )  # fmt: skip
 def test_report_describes_the_effect_of_one_more_node_failure(
@@ -89,7 +104,8 @@ def test_lost_node_does_not_count_as_a_replica() -> None:
 def test_too_few_zones_are_reported_only_if_a_table_is_affected() -> None:
     topology = some_topology(6, zones=("north", "south"))
     up = range(7)
-    assert margin_of(topology, [PLAIN], up).text == ""
+    assert margin_of(topology, [CACHE], up).text == ""
+    assert_mentions(margin_of(topology, [PLAIN], up).text, "zone north", "some reads")
     text = margin_of(topology, [PLAIN, ATOMIC], up).text
     assert_mentions(text, "3 replicas", "2 zones", "zone north", "some requests", "table seats")
     assert margin_of(some_topology(6, zones=("a", "b", "c")), [PLAIN, ATOMIC], up).text == ""
@@ -124,7 +140,7 @@ def test_next_failure_is_that_of_a_whole_machine() -> None:
     assert margin_of(three, [PLAIN, ATOMIC], range(1, 13)).text == ""
     assert_mentions(margin_of(three, [PLAIN], range(1, 9)).text, "remain available", "machine")
     assert_mentions(margin_of(three, [PLAIN, ATOMIC], range(1, 12)).text, "machine", "seats")
-    assert_mentions(margin_of(two, [PLAIN], range(1, 9)).text, "one machine", "cannot")
+    assert_mentions(margin_of(two, [PLAIN], range(1, 9)).text, "one machine", "gets continue")
     assert impact_of_one_failure(two, [PLAIN, ATOMIC]) == {"": ""}
     assert impact_of_stopping(three, [PLAIN, ATOMIC], three.members[:4]) == ""
     assert impact_of_stopping(two, [PLAIN], two.members[:4])
@@ -136,3 +152,17 @@ def test_strict_quorum_needs_both_machines_that_the_owners_span() -> None:
     assert tables_without_quorum(two, tables, range(1, 8)) == ["strict"]
     assert_mentions(impact_of_one_failure(two, tables)[""], "table strict")
     assert tables_without_quorum(machines_topology(3, 4), tables, range(1, 9)) == []
+
+
+def test_gets_survive_one_of_two_machines_unless_writes_need_only_one_node() -> None:
+    tables = [PLAIN, table("strict", sloppy=False), table("fast", r=3, w=1)]
+    refusals = refusals_in(machines_topology(2, 4), tables, range(1, 5))
+    assert refusals == (["strict", "fast"], ["default", "strict"])
+
+
+@pytest.mark.parametrize(("up", "unreadable"), [([1, 2, 3], []), ([1, 2], ["default"])])
+def test_owner_without_its_data_counts_only_while_all_owners_respond(up, unreadable) -> None:
+    topology = some_topology(3)
+    readers = Readers(up, dict.fromkeys(range(len(topology.partitions)), frozenset([1])))
+    assert refusals_in(topology, [PLAIN, CACHE], up, readers) == (unreadable, [])
+    assert_mentions(margin_of(topology, [PLAIN], up, False, readers).text, "but writes continue")

@@ -66,7 +66,7 @@ def test_joining_or_catching_up_node_is_not_reported_as_faulty() -> None:
     assert states_of(joined, {**statuses, "d": silent}) == {**up, "d": "joins"}
     assert states_of(joined, {**statuses, "d": coming}) == {**up, "d": "joins"}
     [problem] = problems_of(coming)
-    assert_mentions(problem, "receiving", "0 of 6")
+    assert_mentions(problem, "receiving", "6", "0 records")
     dead = change(healthy.peers[0], name="d", belief="dead")
     believed = {**statuses, "a": change(healthy, peers=[dead]), "d": silent}
     assert states_of(joined, believed)["d"] == "no answer"

@@ -1,5 +1,8 @@
 """The fields of the overview from which the admin page builds its headline."""
 
+import pytest
+from msgspec.structs import replace
+
 from kvorum.api.admin.status.overview import LastBackups, Overview, last_backups, overview_document
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in
@@ -49,3 +52,43 @@ def test_last_backup_is_the_latest_one_that_any_node_reports() -> None:
     c.backup_incomplete_ended, c.backup_missing_regions = 300, ["us"]
     assert last_backups(statuses) == LastBackups(200, 250, 300, ["us"])
     assert last_backups({"a": NoNodeReachable("refused")}) == LastBackups(0, 0, 0, [])
+
+
+def test_table_that_still_accepts_writes_is_listed_as_unreadable() -> None:
+    with Cluster(nodes=5) as cluster:
+        cluster.client().create_table("cache", sloppy_reads=True)
+        cluster.client().create_table("seats", resolution="atomic")
+        cluster.kill("de")
+        overview = overview_at(cluster, "a")
+        assert overview.unavailable_tables == {"home": ["default", "seats"]}
+        assert overview.unreadable_tables == {"home": ["default"]}
+        assert overview.unwritable_tables == {}
+
+
+def test_table_that_still_serves_reads_is_listed_as_unwritable() -> None:
+    with Cluster() as cluster:
+        cluster.client().create_table("orders", w=3)
+        cluster.kill("c")
+        overview = overview_at(cluster, "a")
+        assert overview.unavailable_tables == overview.unwritable_tables == {"home": ["orders"]}
+        assert overview.unreadable_tables == {}
+
+
+@pytest.mark.parametrize(
+    ("stated", "shown"),
+    [
+        ("", ""),
+        ("0.0.0.0:7490", "10.0.0.2:7490"),
+        ("10.1.0.2:7490", "10.1.0.2:7490"),
+        ("127.0.0.1:7490", ""),
+    ],
+)
+def test_admin_address_is_one_that_other_machines_can_reach(stated: str, shown: str) -> None:
+    with Cluster(nodes=1) as cluster, cluster.client() as client:
+        statuses, topology = client.statuses(), client.learn_topology()
+    [own] = answers_in(statuses).values()
+    own.admin_address = stated
+    topology = replace(
+        topology, members=(replace(topology.members[0], host="10.0.0.2", port=7401),)
+    )
+    assert overview_document(topology, statuses, own, 0, []).nodes["a"].admin_address == shown

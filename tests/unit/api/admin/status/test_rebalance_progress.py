@@ -49,23 +49,29 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     joined = successor_of(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)
-    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "", (), (), ())
+    assert moves == Moves(
+        ("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "", (), (), (), 4000, 1000
+    )
     assert_mentions(
         moves_text(moves),
         "e is joining",
-        "1 of 4",
+        "1,000 of about 4,000",
         "seconds left",
         f"{1 + owned} partition replicas",
         "unreachable",
     )
+    arriving = change(statuses["e"], records=3680, partitions_filled=0)
+    assert "3,680 of about 4,000" in moves_text(moves_of(joined, statuses | {"e": arriving}))
+    empty = {name: change(one, records=0) for name, one in statuses.items() if name != "b"}
+    assert "1 of 4" in moves_text(moves_of(joined, empty))
     assert planned_transfers(joined) == {5: 4}
     text = moves_text(moves_of(first, {**statuses, "b": statuses["c"], "a": statuses["c"]}))
-    assert_mentions(text, "1 of 4", "seconds left")
+    assert_mentions(text, "1,000 of about 4,000", "seconds left")
     assert "joining" not in text
     assert "unreachable" not in text
     stalled = {**statuses, "a": change(statuses["a"], irreplaceable=["b"])}
     text = moves_text(moves_of(joined, stalled))
-    assert_mentions(text, "1 of 4", "force-remove b")
+    assert_mentions(text, "1,000 of about 4,000", "force-remove b")
     assert "seconds left" not in text
 
 
@@ -106,6 +112,6 @@ def test_progress_report_names_the_unreachable_owner_that_delays_a_join() -> Non
     new = change(owner, records=0, partitions_owned=0, partitions_coming=8, transfer_rate=0)
     statuses = {"a": owner, "b": NoNodeReachable("no answer"), "c": owner, "d": new}
 
-    assert_mentions(moves_text(moves_of(moving, statuses)), "0 of 8", "owners: b.", "--lost")
+    assert_mentions(moves_text(moves_of(moving, statuses)), "0 of about", "owners: b.", "--lost")
     for others in ({"b": owner}, {"d": change(new, transfer_rate=100)}):
         assert "--lost" not in moves_text(moves_of(moving, statuses | others))

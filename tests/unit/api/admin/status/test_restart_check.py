@@ -137,7 +137,7 @@ def test_membership_or_primary_region_change_makes_a_restart_unsafe() -> None:
 
 def test_table_that_needs_every_replica_makes_a_restart_unsafe() -> None:
     [reason] = reasons(ONE_REGION, healthy(ONE_REGION), PLAIN, replace(PLAIN, name="all", w=3))
-    assert_mentions(reason, "one node", "stopped, requests", "table all")
+    assert_mentions(reason, "one node", "stopped, writes", "table all")
     pair, lenient = some_topology(2, 2, partitions=8), replace(PLAIN, r=1, w=1)
     assert reasons(pair, healthy(pair), lenient) == []
     assert "orders" in reasons(pair, healthy(pair), lenient, ATOMIC)[0]

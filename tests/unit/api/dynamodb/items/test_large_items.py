@@ -142,3 +142,21 @@ def test_slow_batch_does_not_block_the_event_loop(
     puts = [{"PutRequest": {"Item": {"p": {"S": str(number)}}}} for number in range(9)]
     node.call("BatchWriteItem", json.dumps({"RequestItems": {"tab": puts}}).encode())
     assert len(send_times) == len(set(send_times)) == len(puts)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("operation", ["BatchWriteItem", "TransactWriteItems"])
+def test_request_with_many_long_lists_is_accepted(operation: str) -> None:
+    node = DynamoNode()
+    node.boto3().create_table(**TABLE)
+    readings = {"L": [{"N": "1"}] * 18_000}
+    items = [{"p": {"S": str(number)}, "readings": readings} for number in range(25)]
+    request: dict[str, Any] = {
+        "RequestItems": {"tab": [{"PutRequest": {"Item": item}} for item in items]},
+    }
+    if operation == "TransactWriteItems":
+        request = {"TransactItems": [{"Put": {"TableName": "tab", "Item": item}} for item in items]}
+    assert node.call(operation, json.dumps(request).encode()).status == 200
+    for item in items:
+        get = json.dumps({"TableName": "tab", "Key": {"p": item["p"]}}).encode()
+        assert node.call("GetItem", get).json() == {"Item": item}

@@ -8,9 +8,6 @@ import pytest
 from botocore.exceptions import ClientError
 
 from kvorum.api.dynamodb.api_call import ApiCall
-from kvorum.api.dynamodb.items import transactions
-from kvorum.api.dynamodb.leader_functions import encode
-from kvorum.api.dynamodb.schema import attribute_values
 from kvorum.api.dynamodb.schema.attribute_values import SETS
 from tests.support.fakes.dynamodb import DynamoNode, index, table
 from tests.support.fakes.http_node import Client, parse_replies, request
@@ -115,10 +112,7 @@ def reordered(document: Any) -> Any:
     return [reordered(member) for member in document] if isinstance(document, list) else document
 
 
-@pytest.mark.parametrize("older", [None, 0], ids=["shuffled", "committed by an old release"])
-def test_idempotency_token_matches_regardless_of_json_key_order(
-    older: int | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_idempotency_token_matches_regardless_of_json_key_order() -> None:
     node = DynamoNode()
     create_bank(node.boto3())
     sets = {"tags": {"SS": ["b", "a"]}, "sizes": {"NS": ["10", "9.0"]}}
@@ -135,14 +129,8 @@ def test_idempotency_token_matches_regardless_of_json_key_order(
         ),
     ):
         original = {"ClientRequestToken": operation} | contents
-        for attempt, body in enumerate(
-            (original, reordered(original) if older is None else original)
-        ):
-            with monkeypatch.context() as patch:
-                if attempt == older:
-                    patch.setattr(attribute_values, "in_order", lambda kind, members: members)
-                    patch.setattr(transactions, "encode_in_order", encode)
-                assert node.call(operation, json.dumps(body).encode()).status == 200
+        for body in (original, reordered(original)):
+            assert node.call(operation, json.dumps(body).encode()).status == 200
     balances = [
         node.boto3().get_item(TableName="bank", Key=account(n))["Item"]["n"] for n in (0, 1)
     ]

@@ -77,13 +77,13 @@ def test_select_returns_each_matching_item_once(client, source, where, expected)
     assert sorted(" ".join(found).split()) == expected.split()
 
 
-def test_token_of_a_node_that_reads_whole_partitions_continues_that_read(client, monkeypatch):
+def test_token_of_a_plan_that_read_whole_partitions_is_refused(client, monkeypatch):
     where = "band = 'a' AND song IN [0, 5]"
-    with monkeypatch.context() as older_node:
-        older_node.setattr(execute, "key_reads", lambda *_: None)
+    with monkeypatch.context() as other_plan:
+        other_plan.setattr(execute, "key_reads", lambda *_: None)
         statement = f"SELECT band, song FROM songs WHERE {where}"
         token = client.execute_statement(Statement=statement, Limit=3)["NextToken"]
-    assert pages(client, "songs", where, NextToken=token)[0] == ["a5"]
+    assert "NextToken" in refused(client.execute_statement, Statement=statement, NextToken=token)
 
 
 @pytest.mark.parametrize(

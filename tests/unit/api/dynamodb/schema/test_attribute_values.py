@@ -1,6 +1,7 @@
 """Tests for the normalization, size calculation and validation of attribute values."""
 
 from decimal import Decimal
+from json import dumps
 from typing import Any
 
 import msgspec
@@ -208,12 +209,32 @@ def test_large_request_has_the_same_nesting_limit() -> None:
     [
         b'{"Junk":"%b"}' % (b"x" * incremental_json.TEXT_BYTES_MAX),
         b'["%b' % (b"x" * 3_000_000),
-        b"[0,0,0]",
+        b'{"L":[{"N":"1"},{"N":"2"},{"N":"3"}]}',
+        b'{"M":{"a":{"N":"1"},"b":{"N":"2"},"c":{"N":"3"}}}',
     ],
-    ids=["a long text", "without end", "many values"],
+    ids=["a long text", "without end", "a long list", "a large map"],
 )
-def test_incremental_parser_rejects_oversized_strings_and_too_many_values(
+def test_incremental_parser_rejects_values_that_exceed_the_size_of_an_item(
     monkeypatch: pytest.MonkeyPatch, json: bytes
 ) -> None:
-    monkeypatch.setattr(incremental_json, "VALUES_MAX", 3)
+    monkeypatch.setattr(incremental_json, "MEMBERS_MAX", 2)
     assert refusal(incremental_json.read, json) == "Item size has exceeded the maximum allowed size"
+
+
+def test_incremental_parser_names_its_limit_for_a_list_outside_an_item(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(incremental_json, "MEMBERS_MAX", 2)
+    assert "more than 2 members" in refusal(incremental_json.read, b'{"Keys":[{},{},{}]}')
+
+
+@pytest.mark.parametrize("separators", [(",", ":"), (", ", ": "), (" ,\n", " : ")])
+def test_incremental_parser_reads_long_lists_of_mixed_elements(separators: tuple[str, str]) -> None:
+    elements = [{"N": "1"}] * 1001 + [{"S": 'a", '}, "b, ", {"BOOL": True}, {"L": ["c", "d"]}] * 9
+    assert incremental_json.read(dumps(elements, separators=separators).encode()) == elements
+
+
+@pytest.mark.parametrize("json", [b'["a",]', b'["a",,"b"]', b'["a" "b"]', b'[{"N":"1"},'])
+def test_incremental_parser_rejects_malformed_lists(json: bytes) -> None:
+    with pytest.raises(ValueError, match=r"expected|truncated"):
+        incremental_json.read(json)

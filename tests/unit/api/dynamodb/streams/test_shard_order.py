@@ -14,6 +14,7 @@ from kvorum.api.dynamodb.store.catalog import TableRecord
 from kvorum.api.dynamodb.streams.records import parse_sequence_number
 from kvorum.api.dynamodb.streams.shard_order import ShardOrder, StoredPage
 from kvorum.api.dynamodb.tables import deleted_tables
+from kvorum.base.thresholds import CHECKPOINT_EVERY
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.features.atomic.raft import leader
 from kvorum.model.key_hashing import SPACE_RECORDS
@@ -249,9 +250,15 @@ def test_timestamp_iterator_does_not_read_through_much_older_records(
     assert sum(pages) < 20
 
 
-def test_caught_up_consumer_can_resume_after_whole_log_is_trimmed(table: StreamedTable) -> None:
-    for number in range(20):
+@pytest.mark.parametrize("ends_with_checkpoint", [False, True])
+def test_caught_up_consumer_can_resume_after_whole_log_is_trimmed(
+    table: StreamedTable, ends_with_checkpoint: bool
+) -> None:
+    for number in range(1 + CHECKPOINT_EVERY.value if ends_with_checkpoint else 20):
         table.put(number)
+    if not ends_with_checkpoint:
+        table.node.pass_time(2 * MINUTE_US)  # The clocks cannot differ by that much.
+        table.put(20)
     (shard,) = table.shards
     last = numbers_of(table, table.iterator(shard), Limit=1)[-1]
     table.expire_logs()
@@ -329,3 +336,52 @@ def test_consumer_resumes_exactly_after_its_checkpoint_was_trimmed(
     monkeypatch.setattr(ShardOrder, "_pages_in", untrimmed)
     for at in (4, 9, 14):
         assert numbers_of(table, iterator_after(table, numbers[at])) == numbers[at + 1 :]
+
+
+def stop_before_changes_of_slow_clocks(
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch, keys: list[int]
+) -> str:
+    """Read three pages, write more items with earlier timestamps, and return the last number."""
+    for number in range(3):
+        table.put(0, a=str(number))
+    last = numbers_of(table, table.iterators()[0], Limit=1)[-1]
+    encode_entry = leader.encode_entry
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            leader,
+            "encode_entry",
+            lambda term, time, *fields: encode_entry(term, time - MINUTE_US // 6, *fields),
+        )
+        for key in keys:
+            table.put(key)
+    return last
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("has_latest_consumer", [False, True])
+def test_estimated_position_skips_no_change_with_an_earlier_timestamp(
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch, has_latest_consumer: bool
+) -> None:
+    last = stop_before_changes_of_slow_clocks(table, monkeypatch, [*range(1, 20)])
+    oldest, pages_in = parse_sequence_number(last)[0], ShardOrder._pages_in
+
+    def untrimmed(order: ShardOrder, entries: Any) -> list[StoredPage]:
+        return [one for one in pages_in(order, entries) if one.page.base + one.log_index >= oldest]
+
+    monkeypatch.setattr(ShardOrder, "_pages_in", untrimmed)
+    if has_latest_consumer:
+        (latest,) = table.iterators("LATEST")
+        table.put(20)
+        assert event_names_and_keys(table.follow([latest])) == [("INSERT", "20")]
+    records = event_names_and_keys(table.follow([iterator_after(table, last)]))
+    assert sorted(int(key) for _, key in records) == [*range(1, 20 + has_latest_consumer)]
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("key", [1, 2, 3])  # At least one is not in the log of the last page.
+def test_estimated_position_is_refused_if_a_trimmed_change_may_be_unread(
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch, key: int
+) -> None:
+    last = stop_before_changes_of_slow_clocks(table, monkeypatch, [key])
+    table.expire_logs()
+    assert "TrimmedDataAccessException" in refused(lambda: iterator_after(table, last))

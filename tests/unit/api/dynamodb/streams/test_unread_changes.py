@@ -110,6 +110,7 @@ def test_other_changes_of_the_catalog_are_discarded():
     arn = table.client.describe_table(TableName="things")["Table"]["TableArn"]
     for number in range(20):
         table.client.tag_resource(ResourceArn=arn, Tags=[{"Key": f"k{number}", "Value": "x" * 200}])
+    poll_later(table)  # Changes are kept for as long as their writes can be retried.
     large_changes_after_retention(table)
     rows = table.node.one.store.scan(log_key(0, 0), log_key(0xFFFF, 0), 10_000, False, 1 << 30)
     assert not any(b"x" * 200 in entry for _, entry in rows)

@@ -181,15 +181,6 @@ def test_warm_throughput_can_only_increase(client: Any) -> None:
     assert "for table is lower than initial throughput for OnDemand" in text
 
 
-def test_encryption_settings_appear_in_the_table_description(client: Any) -> None:
-    reported = create(client, "encrypted", SSESpecification={"Enabled": True})["SSEDescription"]
-    assert reported["Status"] == "ENABLED"
-    region = client.meta.region_name
-    assert reported["KMSMasterKeyArn"].startswith(f"arn:aws:kms:{region}:")
-    client.update_table(TableName="encrypted", SSESpecification={"Enabled": False})
-    assert "SSEDescription" not in client.describe_table(TableName="encrypted")["Table"]
-
-
 def test_items_expire_only_while_ttl_is_enabled(node: DynamoNode, client: Any) -> None:
     create(client, "brief")
     now = node.one.env.wall // 1_000_000

@@ -5,8 +5,6 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.wire.messages import RestorablePeriod
-from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 from tests.support.fakes.dynamodb import DynamoNode, index, table
 
 
@@ -17,49 +15,6 @@ def client() -> Any:
     indexes = [index("by-n", "n")]
     client.create_table(**table("tab", "id", "n", GlobalSecondaryIndexes=indexes))
     return client
-
-
-def test_point_in_time_recovery_setting_is_reported_without_restorable_times(client: Any) -> None:
-    for specification, days in (
-        ({"PointInTimeRecoveryEnabled": True}, 35),
-        ({"PointInTimeRecoveryEnabled": True, "RecoveryPeriodInDays": 7}, 7),
-        ({"PointInTimeRecoveryEnabled": False}, None),
-    ):
-        response = client.update_continuous_backups(
-            TableName="tab", PointInTimeRecoverySpecification=specification
-        )["ContinuousBackupsDescription"]
-        description = client.describe_continuous_backups(TableName="tab")[
-            "ContinuousBackupsDescription"
-        ]
-        assert response == description
-        recovery = {"PointInTimeRecoveryStatus": "DISABLED"}
-        if days is not None:
-            recovery = {"PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": days}
-        assert description["PointInTimeRecoveryDescription"] == recovery
-
-
-def test_restorable_times_are_those_that_the_backup_service_reported() -> None:
-    node = DynamoNode()
-    client = node.boto3()
-    created = client.create_table(**table("tab", "id"))["TableDescription"]["CreationDateTime"]
-    now = int(created.timestamp())
-
-    def recovery(*reported: int) -> Any:
-        if reported:
-            query = HashesQuery(1, [], restorable=RestorablePeriod(*reported))
-            node.one.answer_to(query, HashesAnswer)
-        response = client.describe_continuous_backups(TableName="tab")
-        return response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"]
-
-    assert recovery() == {"PointInTimeRecoveryStatus": "DISABLED"}
-    assert recovery(now - 90, now - 10) == {"PointInTimeRecoveryStatus": "ENABLED"}
-    times = recovery(now - 90, now + 30)
-    assert now < times["EarliestRestorableDateTime"].timestamp() <= now + 3
-    assert times["LatestRestorableDateTime"].timestamp() == now + 30
-    client.update_continuous_backups(
-        TableName="tab", PointInTimeRecoverySpecification={"PointInTimeRecoveryEnabled": False}
-    )
-    assert recovery() == {"PointInTimeRecoveryStatus": "DISABLED"}
 
 
 def test_describing_or_disabling_unsupported_feature_succeeds(client: Any) -> None:

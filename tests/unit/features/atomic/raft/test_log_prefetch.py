@@ -12,6 +12,7 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.prefetch import Wait
+from kvorum.storage.stored_keys import table_key
 from kvorum.wire.messages.raft import RaftTerms
 from tests.support.fakes.cold_disk import ColdDisk
 from tests.support.fakes.recording import OneNode
@@ -73,7 +74,7 @@ def test_records_of_several_entries_are_read_together(
             disk.finish()
     harness.node.feature(AtomicTables).follower.on_append_entries(partition, epoch, commit)
     assert groups.loaded(partition).applied_index == len(keys)
-    assert read == ([] if is_prefetched else [keys])
+    assert read == ([] if is_prefetched else [[table_key(key) for key in keys]])
 
 
 def test_heartbeat_waits_until_a_thread_has_read_its_log() -> None:

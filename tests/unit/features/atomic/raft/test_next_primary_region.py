@@ -136,6 +136,12 @@ def test_log_indexes_keep_increasing_across_a_region_failover() -> None:
     log = groups.open(PARTITION)
     assert log.last_index == 0
     harness.node.feature(AtomicTables).elections.campaign(log)
+    assert log.leadership is None, "the owners must compare their records first"
+    for comparison in harness.node.anti_entropy.lag.comparisons:
+        for owner in US:
+            comparison.mark_compared(owner, [PARTITION])
+    harness.node.feature(AtomicTables)._takeover._check()
+    harness.node.feature(AtomicTables).elections.campaign(log)
     harness.sync()
     vote = RequestVoteResponse(PARTITION, groups.epoch_of(PARTITION), log.term, True, log.term)
     harness.node.on_control(4, vote)

@@ -1,0 +1,72 @@
+"""Deliberate mistakes in keeping transactions whole across a failover.
+
+``tests/simulation/dynamodb/test_failovers.py`` shows that the checker catches each of them.
+"""
+
+from msgspec.structs import replace
+
+from kvorum.api.dynamodb.cut_feature import TransactionCuts
+from kvorum.api.dynamodb.cut_rounds import CutRounds
+from kvorum.api.dynamodb.items import transactions
+from kvorum.api.dynamodb.streams import records
+from kvorum.api.dynamodb.tables import backfill
+from kvorum.features.atomic.cut_guard import CutGuard
+from kvorum.features.atomic.standby_lag import StandbyLag
+from kvorum.model.dynamodb_cuts import CutRecord
+
+
+def keeps_whatever_has_arrived(patch):
+    """This is the rule of 0.8.0, whose transactions have no cuts."""
+    patch.setattr(CutGuard, "needs_cuts", False)
+
+
+def completes_cuts_without_waiting_for_the_other_region(patch):
+    patch.setattr(CutRounds, "_is_replicated", lambda _, current: current.closed_at is not None)
+
+
+def removes_the_undo_values_of_a_cut_that_is_not_complete(patch):
+    advanced = CutRecord.advanced
+
+    def at_once(record, at_least):
+        return replace(advanced(record, at_least), removable=record.cut)
+
+    patch.setattr(CutRecord, "advanced", at_once)
+
+
+def reports_a_lag_that_leaves_out_reverted_transactions(patch):
+    patch.setattr(TransactionCuts, "describe", lambda *_: None)
+
+
+def confirms_the_retry_of_a_reverted_transaction(patch):
+    def as_stored(call, state):
+        yield from ()
+        return state
+
+    patch.setattr(transactions, "effective_decision", as_stored)
+
+
+def waits_for_every_node_of_the_primary_region(patch):
+    patch.setattr(StandbyLag, "on_probe_interval", lambda _: None)
+
+
+def streams_the_reversal_of_an_item(patch):
+    patch.setattr(records, "NO_VISIBLE_CHANGE", b"something else")
+
+
+def repairs_no_index_entries(patch):
+    def restores_nothing(call, claims):
+        yield from ()
+
+    patch.setattr(backfill, "restore_claims", restores_nothing)
+
+
+# The checker that must catch each mistake.
+CHECKERS = {
+    keeps_whatever_has_arrived: "whole",
+    completes_cuts_without_waiting_for_the_other_region: "whole",
+    removes_the_undo_values_of_a_cut_that_is_not_complete: "whole",
+    reports_a_lag_that_leaves_out_reverted_transactions: "lag",
+    confirms_the_retry_of_a_reverted_transaction: "lost",
+    waits_for_every_node_of_the_primary_region: "lag stays",
+    streams_the_reversal_of_an_item: "stream",
+}

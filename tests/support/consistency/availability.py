@@ -1,0 +1,136 @@
+"""Judges which calls fail or use fallback nodes. This module imports nothing from kvorum.
+
+The nodes that a call needs must be in its region, and must reach each other:
+
+- A put, an addition, an update of siblings and a last-write-wins delete need two of the key's
+  owners and fallback nodes, on different machines.
+- Any other removal needs the same, and one of these nodes must be an owner.
+- A read, a touch and a last-write-wins update need two owners. If the owners are on two machines,
+  one of them is enough for a read.
+
+A node with a new disk counts only if all owners are reachable. A read must include its client's own
+writes, so it also needs the reachable nodes that have taken one of them with too few owners.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from tests.support.consistency.history import Call, History, Outcome, Placement
+from tests.support.consistency.plans import MISUSES, SECOND
+from tests.support.consistency.values import RECONNECT_US, REMOVALS, WRITES
+
+# A client may send a write to a node for this long after the node has become silent.
+NOTICE_US: Final = 2 * SECOND
+
+
+def wrong_failures(history: History) -> Iterator[str]:
+    for call in history.calls:
+        if call.error and _has_its_nodes(history, call) and not _is_interrupted(history, call):
+            yield f"unavailable: {call} had the nodes that it needs: {call.error}"
+        if call.fallbacks and len(call.owners) < 2 and _reaches_two_owners(history, call):
+            yield f"needless fallback: {call} could reach two owners"
+
+
+def _reaches_two_owners(history: History, write: Call) -> bool:
+    since = write.start - RECONNECT_US
+    if history.is_moving(write) or len(history.during(since, write.end)) > 1:
+        return False
+    owners = history.placements[history.region_of(write), write.key].owners - {*history.new_disks}
+    return any(_machines(history, owners & side) >= 2 for side in history.sides(write, since))
+
+
+def _has_its_nodes(history: History, call: Call) -> bool:
+    since, region = call.start - RECONNECT_US, history.region_of(call)
+    if call.is_final or history.is_calm(since, call.end):
+        return True
+    if call.key.table == "atomic":
+        return False  # The table of outages covers elections.
+    holders = _holders_of_own_writes(history, call)
+    sides = [side for side in history.sides(call, since) if holders <= side]
+    if history.is_moving(call):
+        # The owners are unknown, but any machine may fail if three others remain.
+        intact = [side - set(history.new_disks) for side in sides]
+        return any(
+            _machines(history, set(region) - side) + _has_lost_new_node(history, call, side) <= 1
+            and _machines(history, side) >= 3
+            for side in intact
+        )
+    placements = [
+        placement
+        for (nodes, key), placement in history.placements.items()
+        if nodes == region and key == call.key
+    ]
+    if not placements:  # A listing needs the owners of all partitions.
+        return any(
+            _machines(history, set(region) - side) <= 1 < _machines(history, side)
+            for side in (side - set(history.new_disks) for side in sides)
+        )
+    return any(_is_enough(history, call, side, placements[0]) for side in sides)
+
+
+def _has_lost_new_node(history: History, call: Call, side: frozenset[str]) -> bool:
+    """A node that has joined is never named in a network partition, so it is on the other side."""
+    has_joined = any(fault.kind == "join" for fault in history.scenario.faults)
+    outages = history.during(call.start - RECONNECT_US, call.end)
+    return has_joined and any(one.cut_off & side for one in outages)
+
+
+def _holders_of_own_writes(history: History, call: Call) -> set[str]:
+    """Return the reachable nodes with writes of a reader that only they can make visible."""
+    if call.kind in WRITES:
+        return set()
+    holders = {
+        node
+        for write in history.calls
+        if write.client == call.client and write.fallbacks and len(write.owners) < 2
+        if write.end <= call.end and call.key in (write.key, write.key._replace(name=""))
+        for node in write.owners + write.fallbacks
+    }
+    return holders & history.may_reach(call)
+
+
+def _is_enough(history: History, call: Call, side: frozenset[str], placement: Placement) -> bool:
+    if not placement.owners <= side:
+        side -= {node for node, at in history.new_disks.items() if at <= call.end}
+    owners, quorum = placement.owners & side, min(2, len(placement.owners))
+    if call.kind not in WRITES:
+        has_two_machines = _machines(history, placement.owners) == 2
+        has_whole_machine = _machines(history, placement.owners - owners) < 2
+        return len(owners) >= quorum or (has_two_machines and has_whole_machine)
+    if _machines(history, owners | placement.fallbacks & side) < quorum:
+        return False
+    is_lww = call.key.table == "lww"
+    if call.kind == "touch" or (call.kind == "update" and is_lww):
+        return len(owners) >= quorum
+    return bool(owners) or is_lww or call.kind not in REMOVALS
+
+
+def _is_interrupted(history: History, call: Call) -> bool:
+    """Return whether a write went to a node that failed, and could not safely be sent again."""
+    if call.kind in WRITES and _is_behind_unknown_write(history, call):
+        return True
+    if call.kind not in WRITES + MISUSES or history.is_calm(call.start - RECONNECT_US, call.end):
+        return False
+    is_overtaken = any(
+        (other.client, other.key) == (call.client, call.key)
+        and other.kind in WRITES
+        and other.number > call.number
+        and other.start < call.end
+        for other in history.calls
+    )
+    is_sudden = len(history.during(call.start - NOTICE_US, call.end)) > 1
+    return is_overtaken or (is_sudden and call.outcome is Outcome.UNKNOWN)
+
+
+def _is_behind_unknown_write(history: History, call: Call) -> bool:
+    """A write that waits for its node in vain also holds up the client's next write of the key."""
+    return any(
+        (other.client, other.key, other.outcome) == (call.client, call.key, Outcome.UNKNOWN)
+        and other.number < call.number
+        and call.start < other.end
+        for other in history.calls
+    )
+
+
+def _machines(history: History, nodes: set[str] | frozenset[str]) -> int:
+    return sum(not nodes.isdisjoint(machine) for machine in history.scenario.machines)
