@@ -67,7 +67,7 @@ def version() -> str:
     if ".dev" not in stated:
         return str(stated)
     digest = hashlib.sha256()
-    patterns = ("**/*.py", "api/admin/web/[!.]*", "cli/local/*.gz", "testing/command/*.cjs")
+    patterns = ("**/*.py", "api/admin/web/[!.]*", "cli/local/*.gz", "dynamodb/check/command/*.cjs")
     files = [file for pattern in patterns for file in PACKAGE.glob(pattern)]
     for name in sorted(file.relative_to(PACKAGE).as_posix() for file in files):
         digest.update(name.encode() + hashlib.sha256((PACKAGE / name).read_bytes()).digest())

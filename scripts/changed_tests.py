@@ -50,7 +50,7 @@ PARAMETER_CHECKS: Final = {
     "cli/framework/common_options.py": COMMAND_PARAMETERS,
     "cli/framework/registry.py": COMMAND_PARAMETERS,
     "cli/importer": COMMAND_PARAMETERS,
-    "cli/undo": COMMAND_PARAMETERS,
+    "cli/backup": COMMAND_PARAMETERS,
     "client/api": PYTHON_PARAMETERS,
     "client/arguments.py": PYTHON_PARAMETERS,
     "client/feed.py": PYTHON_PARAMETERS,

@@ -15,7 +15,7 @@ from string import ascii_lowercase
 from typing import Any, Final, Literal, NamedTuple
 
 from benchmarks.requests.dynamodb_client import Document
-from kvorum.api.dynamodb.schema.attribute_values import size_of
+from kvorum.dynamodb.operations.schema.attribute_values import size_of
 
 DIMENSIONS: Final = 768
 FLOAT_BYTES: Final = 4

@@ -30,7 +30,7 @@ from rich.console import Console
 from benchmarks.harness import results
 from benchmarks.harness.clusters import Cluster, kvorum_cluster
 from benchmarks.harness.options import Build, IsCompiled, Results, Seconds
-from kvorum.cli.remote.endpoint import Endpoint
+from kvorum.dynamodb.move.remote.endpoint import Endpoint
 from scripts import compiled
 from tests.support.migration.imitation import ImitatedTable, Imitation
 

@@ -8,7 +8,7 @@ from itertools import count, cycle
 from typing import Any, Final, NamedTuple
 
 from benchmarks.requests.dynamodb_client import CONNECTIONS, Document, Request, Servers, request
-from kvorum.api.dynamodb.tables.index_definitions import described_keys
+from kvorum.dynamodb.operations.tables.index_definitions import described_keys
 
 IndexKeys = tuple[str, str]
 INDEXES: Final = [(f"g{number}pk", f"g{number}sk") for number in (1, 2, 3)]

@@ -21,7 +21,7 @@ from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.files import MARKER
 from kvorum.backup.users import Keys
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract
 from tests.support.continuous_backup import START, SteppedService, values_in

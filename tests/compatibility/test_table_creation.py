@@ -9,8 +9,8 @@ from unittest.mock import patch
 import pytest
 
 import kvorum
-from kvorum.api.admin.status.hidden_tables import hidden_tables
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
+from kvorum.status.hidden_tables import hidden_tables
 from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range

@@ -64,7 +64,7 @@ def test_client_unit_tests_pass_on_the_compiled_build(monkeypatch: pytest.Monkey
 # One thread validates a large item, while the main thread counts how often it gets to run.
 VALIDATE_IN_THREAD = """
 import sys, threading, time
-from kvorum.api.dynamodb.schema.attribute_values import checked_item, size_of
+from kvorum.dynamodb.operations.schema.attribute_values import checked_item, size_of
 sys.setswitchinterval(0.0005)
 item = {"x": {"L": [{"N": "1"} for _ in range(100_000)]}}
 worker = threading.Thread(target=lambda: size_of(checked_item(item)))

@@ -10,7 +10,6 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from unittest import mock
 
-from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.backup import repository
 from kvorum.base.config import NodeConfig
 from kvorum.cli.framework import common_options
@@ -23,6 +22,7 @@ from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.simulator.workloads.dynamodb_sdk import Sdk
+from kvorum.status.restart_check import check_restart
 from tests.costs.meter import Cost, Meter
 from tests.support.command_line import kvorum
 

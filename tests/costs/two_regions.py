@@ -9,8 +9,8 @@ import sys
 from typing import Final, NamedTuple
 from unittest import mock
 
-from kvorum.api.dynamodb.items import transactions
-from kvorum.api.dynamodb.tables import due_cleanup
+from kvorum.dynamodb.operations.items import transactions
+from kvorum.dynamodb.operations.tables import due_cleanup
 from kvorum.features.atomic.cut_guard import CutGuard
 from kvorum.simulator.plans.plan import SECOND
 from tests.costs.meter import Cost, Meter

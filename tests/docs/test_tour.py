@@ -61,7 +61,7 @@ def broken_references(text: str) -> list[str]:
     return [
         f"{file}:{symbol}"
         for file, symbol in full_references(text)
-        if symbol not in symbols_in(file) | symbols_in(f"api/dynamodb/{file}")
+        if symbol not in symbols_in(file) | symbols_in(f"dynamodb/operations/{file}")
     ]
 
 
@@ -133,8 +133,8 @@ def test_architecture_page_lists_every_feature() -> None:
     # A feature can also be a single module. Its name follows "kvorum.features.".
     registered = {feature.__module__.split(".")[2] for feature in FEATURES}
     of_dynamodb = {
-        path.relative_to(SOURCE / "api/dynamodb").parts[0].removesuffix(".py")
-        for path in (SOURCE / "api").rglob("*.py")
+        path.relative_to(SOURCE / "dynamodb/operations").parts[0].removesuffix(".py")
+        for path in (SOURCE / "dynamodb").rglob("*.py")
         if "(Feature):" in path.read_text(encoding="utf-8")
     }
     assert listed == packages | registered | of_dynamodb
@@ -143,10 +143,14 @@ def test_architecture_page_lists_every_feature() -> None:
 def test_map_of_the_folders_is_complete_and_has_the_order_of_the_layers() -> None:
     text = (INTERNALS / "architecture.md").read_text(encoding="utf-8").partition("\n## ")[0]
     rows = [line.split("|")[1] for line in text.splitlines() if line.startswith("| `")]
-    listed = re.findall(r"`(\w+)(?:/|\.py)`", " ".join(rows))
+    listed = [
+        name.replace("/", ".") for name in re.findall(r"`([\w/]+)(?:/|\.py)`", " ".join(rows))
+    ]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     layers = project["tool"]["importlinter"]["contracts"][0]["layers"]
-    layer_of = {name: -at for at, layer in enumerate(layers) for name in re.findall(r"\w+", layer)}
+    layer_of = {
+        name: -at for at, layer in enumerate(layers) for name in re.findall(r"[\w.]+", layer)
+    }
     assert sorted(listed) == sorted(layer_of)
     assert listed == sorted(listed, key=layer_of.get)
 
@@ -156,7 +160,7 @@ def test_overview_page_refers_to_existing_paths_and_symbols(page: str) -> None:
     text = (INTERNALS / page).read_text(encoding="utf-8")
     paths = [code for code in INLINE_CODE.findall(text) if PATH.fullmatch(code)]
     assert paths, "the page does not refer to any path"
-    bases = (ROOT, SOURCE, SOURCE / "features", SOURCE / "api/dynamodb")
+    bases = (ROOT, SOURCE, SOURCE / "features", SOURCE / "dynamodb/operations")
     assert [path for path in paths if not any((base / path).exists() for base in bases)] == []
     assert broken_references(text) == []
 

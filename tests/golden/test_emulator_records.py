@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kvorum.api.emulator import backups
-from kvorum.api.emulator.records import SETTINGS_KEY
-from kvorum.api.emulator.settings_store import Settings
+from kvorum.dynamodb.emulator import backups
+from kvorum.dynamodb.emulator.records import SETTINGS_KEY
+from kvorum.dynamodb.emulator.settings_store import Settings
 from tests.support.fakes.emulator import EmulatorNode
 
 # The values by partition key and sort key, which are separated by "|".

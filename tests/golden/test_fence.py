@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from kvorum.api.dynamodb.api_call import ApiCall
-from kvorum.api.dynamodb.leader_functions import REPLACE_ITEM
+from kvorum.dynamodb.operations.api_call import ApiCall
+from kvorum.dynamodb.operations.leader_functions import REPLACE_ITEM
 from kvorum.features.atomic.description_fences import OUTDATED
 from tests.support.fakes.dynamodb import DynamoNode, table
 

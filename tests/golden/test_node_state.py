@@ -6,7 +6,7 @@ Never change a sample. If a format changes, add another one.
 import msgspec
 import pytest
 
-from kvorum.api.dynamodb.store.catalog import TableRecord
+from kvorum.dynamodb.operations.store.catalog import TableRecord
 from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.backup.last_restorable import LastRestorable
 from kvorum.model.keyspace import SPACE_USERS

@@ -7,11 +7,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kvorum.api.dynamodb.leader_functions import decode_entry, decode_item, encode
-from kvorum.api.dynamodb.store.catalog import SecondaryIndex, TableRecord
-from kvorum.api.dynamodb.store.index_maintenance import digest_of, entry_content, entry_key_in
-from kvorum.api.dynamodb.store.vector_entries import unpacked
-from kvorum.api.dynamodb.tables.vector_definitions import vector_definition
+from kvorum.dynamodb.operations.leader_functions import decode_entry, decode_item, encode
+from kvorum.dynamodb.operations.store.catalog import SecondaryIndex, TableRecord
+from kvorum.dynamodb.operations.store.index_maintenance import (
+    digest_of,
+    entry_content,
+    entry_key_in,
+)
+from kvorum.dynamodb.operations.store.vector_entries import unpacked
+from kvorum.dynamodb.operations.tables.vector_definitions import vector_definition
 from tests.support.fakes.vectors import vector_index
 
 SAMPLE = json.loads((Path(__file__).parent / "vector_index_1.json").read_text())

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.api.dynamodb.errors import Failure
-from kvorum.api.dynamodb.expressions.conditions import parse_condition
-from kvorum.api.dynamodb.expressions.document_paths import parse_projection
-from kvorum.api.dynamodb.expressions.placeholders import Placeholders
-from kvorum.api.dynamodb.expressions.updates import parse_update
-from kvorum.api.dynamodb.schema import incremental_json
+from kvorum.dynamodb.operations.errors import Failure
+from kvorum.dynamodb.operations.expressions.conditions import parse_condition
+from kvorum.dynamodb.operations.expressions.document_paths import parse_projection
+from kvorum.dynamodb.operations.expressions.placeholders import Placeholders
+from kvorum.dynamodb.operations.expressions.updates import parse_update
+from kvorum.dynamodb.operations.schema import incremental_json
 
 VALUES: dict[str, Any] = {":0": {"N": "0"}, ":1": {"N": "1"}, ":s": {"SS": ["a"]}}
 ITEM: dict[str, Any] = {"a": {"N": "0"}, "b": {"L": [{"N": "1"}]}, "c": {"M": {"a": {"N": "1"}}}}

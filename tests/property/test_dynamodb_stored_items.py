@@ -7,7 +7,12 @@ from typing import Any
 
 import pytest
 
-from kvorum.api.dynamodb.schema.attribute_values import DEPTH_MAX, ITEM_BYTES_MAX, Item, size_of
+from kvorum.dynamodb.operations.schema.attribute_values import (
+    DEPTH_MAX,
+    ITEM_BYTES_MAX,
+    Item,
+    size_of,
+)
 from tests.support.fakes.dynamodb import DynamoNode, index, table
 
 KEY: Item = {"id": {"S": "grown"}}

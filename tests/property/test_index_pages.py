@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.api.dynamodb.items import query
+from kvorum.dynamodb.operations.items import query
 from tests.support.fakes.leaderboard import Leaderboard
 
 PLAYERS = "abcdef"

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.api.dynamodb.api_call import ApiCall
-from kvorum.api.dynamodb.runtime import Steps
-from kvorum.api.dynamodb.store.table_scan import ring_segment_start, walk_ring
+from kvorum.dynamodb.operations.api_call import ApiCall
+from kvorum.dynamodb.operations.runtime import Steps
+from kvorum.dynamodb.operations.store.table_scan import ring_segment_start, walk_ring
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 from kvorum.wire.scan_result import LeaderScanResult

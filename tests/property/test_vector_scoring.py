@@ -8,9 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.api.dynamodb.vectors.numpy_scoring import NumpyScorer
-from kvorum.api.dynamodb.vectors.scoring import COSINE, DOT_PRODUCT, EUCLIDEAN, Scorer, rounded
-from kvorum.api.dynamodb.vectors.vector_set import VectorSet
+from kvorum.dynamodb.operations.vectors.numpy_scoring import NumpyScorer
+from kvorum.dynamodb.operations.vectors.scoring import (
+    COSINE,
+    DOT_PRODUCT,
+    EUCLIDEAN,
+    Scorer,
+    rounded,
+)
+from kvorum.dynamodb.operations.vectors.vector_set import VectorSet
 
 DISTANCES = (COSINE, DOT_PRODUCT, EUCLIDEAN)
 COMPONENTS = st.floats(width=32, allow_nan=False, allow_infinity=False) | st.sampled_from([0, 1])

@@ -3,8 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status import availability
-from kvorum.api.admin.status.availability import _outage_seen_by
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.protocol.health.handover import Handover
@@ -12,6 +10,8 @@ from kvorum.protocol.health.survey import RefillSurvey
 from kvorum.protocol.health.verdict import Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.simulation import checker_of
+from kvorum.status import availability
+from kvorum.status.availability import _outage_seen_by
 from tests.support.accidents.plans import (
     ALL,
     Accident,

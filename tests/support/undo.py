@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import patch
 
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
-from kvorum.cli.undo import command
+from kvorum.cli.backup.undo import command
 from kvorum.client.sync_client import Client
 from tests.support.command_line import CommandResult, kvorum
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 SOURCE = Path(__file__).resolve().parent.parent.parent / "src" / "kvorum"
-PACKAGES = ("protocol", "features", "api/dynamodb")
+PACKAGES = ("protocol", "features", "dynamodb/operations")
 # The calls that can add data. A row under a constant ``KEY_*`` exists only once, so it adds none.
 PRIMITIVES = r"(store|buffer)\.(put|log_note)\((?!KEY_(?!NOTE))|engine\.commit\(|ConversionStep\("
 # Each function that writes for its callers, with the pattern of its calls.

@@ -28,10 +28,10 @@ READERS = {
     "non_voting": (),
     "uses_reserve": (),
     "damage_found": (),
-    "sync_hung": ("api/admin/status/node_states.py",),
-    "copy_awaits": ("api/admin/status/node_states.py", "cli/cluster/clear_rollback.py"),
-    "answer.writable": ("api/admin/status/node_states.py",),
-    "status.writable": ("api/admin/status/leave_capacity.py",),
+    "sync_hung": ("status/node_states.py",),
+    "copy_awaits": ("status/node_states.py", "cli/cluster/clear_rollback.py"),
+    "answer.writable": ("status/node_states.py",),
+    "status.writable": ("status/leave_capacity.py",),
 }
 
 

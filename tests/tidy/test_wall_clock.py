@@ -4,13 +4,15 @@ import re
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
-APIS = ("admin", "dynamodb", "dynamodb_server", "http", "rest")
 NODE_PACKAGES = (
-    *(f"api/{name}" for name in APIS),
+    "api",
+    "dynamodb/operations",
+    "dynamodb/server",
     "features",
     "model",
     "protocol",
     "server",
+    "status",
     "storage",
 )
 RAW_CLOCK = re.compile(r"\bsystem_wall\b|\btime\.time\b|\btime_ns\b|\bdatetime\.(utc)?now\b")
@@ -21,8 +23,8 @@ ALLOWED = {
     "protocol/clock_monitor.py": "compares the clocks",
     "protocol/members/failure_detector.py": "reports the clock to peers",
     "protocol/members/handshake.py": "reports the clock to peers",
-    "api/dynamodb/node_call.py": "detects that the machine was suspended",
-    "api/dynamodb/stalls.py": "detects that the machine was suspended",
+    "dynamodb/operations/node_call.py": "detects that the machine was suspended",
+    "dynamodb/operations/stalls.py": "detects that the machine was suspended",
     "server/damage_repair.py": "dates refills, without peers",
     "server/tls/certificates.py": "OpenSSL checks certificates by this clock",
     "server/tls/node_identity.py": "OpenSSL checks certificates by this clock",

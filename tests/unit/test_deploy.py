@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from kvorum.api.admin.metrics.catalog import describe
-from kvorum.cli.data.backup import backup
+from kvorum.cli.backup.create import backup
 from kvorum.cli.framework.parser import parameters_of, parse
 from kvorum.cli.node.serve import serve
 from tests.support.processes.container import CONTAINERFILE, instructions, texts_of

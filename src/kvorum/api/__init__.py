@@ -1,1 +1,1 @@
-"""The HTTP server, and the APIs on it: REST, DynamoDB and the admin port."""
+"""The HTTP server, and two APIs on it: REST and the admin port."""

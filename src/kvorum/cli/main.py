@@ -49,7 +49,7 @@ def _run(words: Sequence[str]) -> int:
     if isinstance(entry, Command):
         command = entry.load()
         if name == "dynamodb":
-            from kvorum.cli.local.dynamodb_local import translate
+            from kvorum.cli.dynamodb.local_arguments import translate
 
             rest = translate(rest)
         values = _parsed(name, command, rest)

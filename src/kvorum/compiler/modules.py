@@ -19,13 +19,14 @@ MYPY_VERSION: Final = "2.4.1"
 # - Long loops in worker threads must stay out, because compiled loops hold the GIL and so stall the
 #   event loop.
 COMPILED: Final = {
-    "api/dynamodb": "api_call leader_functions node_call node_responses part_call runtime stalls",
-    "api/dynamodb/expressions": "conditions document_paths placeholders updates",
-    "api/dynamodb/items": "index_reads operations page_builder",
-    "api/dynamodb/schema": "numbers",
-    "api/dynamodb/store": "bulk_reads claim_batches index_maintenance pending_write table_scan"
-    " work_estimate writes",
-    "api/dynamodb_server": "exchange runtime",
+    "dynamodb/operations": "api_call leader_functions node_call node_responses part_call"
+    " runtime stalls",
+    "dynamodb/operations/expressions": "conditions document_paths placeholders updates",
+    "dynamodb/operations/items": "index_reads operations page_builder",
+    "dynamodb/operations/schema": "numbers",
+    "dynamodb/operations/store": "bulk_reads claim_batches index_maintenance pending_write"
+    " table_scan work_estimate writes",
+    "dynamodb/server": "exchange runtime",
     "api/http": "connection exchange request_parser",
     "base": "counters durations fault_points thresholds",
     "client/core": "connection_pool hinted_writes key_order late_responses node_connection"
@@ -70,12 +71,15 @@ COMPILED: Final = {
 # No compiled module imports these packages, so they can change without requiring a recompilation.
 INDEPENDENT: Final = (
     "api/admin/",
-    "api/emulator/",
     "api/rest/",
     "cli/",
+    "dynamodb/check/",
+    "dynamodb/emulator/",
+    "dynamodb/move/",
     "evaluate/",
     "local/",
     "sessions/",
+    "status/",
     "testing/",
 )
 

@@ -4,7 +4,7 @@ The server and the simulator pass this list to ``Node``. It is not in ``features
 that one feature can be imported without importing all the others.
 
 The DynamoDB API is in a higher layer, so it appends its features itself: ``NativePort``,
-``VectorSearch`` and ``TransactionCuts`` (``api/dynamodb/native_port.py``).
+``VectorSearch`` and ``TransactionCuts`` (``dynamodb/operations/native_port.py``).
 """
 
 from typing import Final

@@ -7,13 +7,13 @@ change that was based on an outdated replica count.
 from collections.abc import Container
 from typing import Literal
 
-from kvorum.api.admin.status.leave_capacity import check_disk_space
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.kubernetes.api import Api
 from kvorum.kubernetes.events import Events
 from kvorum.kubernetes.stateful_set import StatefulSet, ordinal_of
 from kvorum.model.cluster.topology import Topology
+from kvorum.status.leave_capacity import check_disk_space
 
 Change = tuple[str, Literal["leave", "stay"]]
 

@@ -9,14 +9,14 @@ from enum import Enum, auto
 from http import HTTPStatus
 from typing import Final
 
-from kvorum.api.admin.status.abilities import restrictions_of
-from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.kubernetes.api import Api, ApiError, is_deleted
 from kvorum.kubernetes.lease import Lease
 from kvorum.kubernetes.stateful_set import StatefulSet
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.replicas.actions import MAJORITY
+from kvorum.status.abilities import restrictions_of
+from kvorum.status.restart_check import temporary_obstacles
 
 # The responses after a pod was deleted by force, or its service account was uninstalled.
 REMOVED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)

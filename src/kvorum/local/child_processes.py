@@ -23,7 +23,6 @@ from typing import Any, Final, Self
 import msgspec
 from msgspec.structs import asdict
 
-from kvorum.api.admin.json_views import text_document
 from kvorum.base.build_info import started_by
 from kvorum.base.file_errors import using
 from kvorum.base.operating_system import bind_server_socket, require_posix
@@ -38,6 +37,7 @@ from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data, holder_of
 from kvorum.server.disk.engine_registry import SUBSTITUTE, is_default_installed
 from kvorum.server.signals import Terminal
+from kvorum.status.json_views import text_document
 
 STOP_TIMEOUT_SECONDS: Final = 20.0
 CONNECT_TIMEOUT_SECONDS: Final = 0.5

@@ -13,7 +13,7 @@ to have completely, and reverts all later ones. Three rules make the result cons
 3. An undo value is removed only when all regions have a cut record that calls its cut complete.
 
 An item keeps only the first old value of each cut. Cuts stop advancing while a region is down, so
-even a hot item has only a few undo values. ``api/dynamodb/cut_rounds.py`` advances the cuts.
+even a hot item has only a few undo values. ``dynamodb/operations/cut_rounds.py`` advances the cuts.
 
 The high bits of a cut are its **generation**: the number of regions that had been declared lost
 when the cut began. An undo value or a commit record of an earlier generation must be compared with

@@ -38,8 +38,8 @@ def pytest_configure(config: pytest.Config) -> None:
                 f"--kvorum-check repeats tests with single behaviors of strict mode, and {other} "
                 "applies all of them at once; pass only one of the two"
             )
-    from kvorum.testing.check.checker import Checker
-    from kvorum.testing.check.summary import Summary
+    from kvorum.dynamodb.check.repeated.checker import Checker
+    from kvorum.dynamodb.check.repeated.summary import Summary
 
     config.pluginmanager.register(Checker(config))
     config.pluginmanager.register(Summary(config))

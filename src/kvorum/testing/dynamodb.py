@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from kvorum.api.emulator.trial import Result, Selection
 from kvorum.base.build_info import started_by
 from kvorum.base.overrides import override
 from kvorum.client.net.addresses import Address
+from kvorum.dynamodb.emulator.trial import Result, Selection
 from kvorum.errors import CommandFailed
 from kvorum.local.child_processes import LocalCluster, NodePorts, NodeProcess
 from kvorum.model.cluster.topology import Member

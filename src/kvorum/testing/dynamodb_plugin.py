@@ -91,8 +91,8 @@ def _redirect_if_wanted(config: pytest.Config, options: Namespace) -> None:
     redirect(patch, node)
     config.stash[LIFETIMES] = TableLifetimes(patch, node)
     if is_checked(options):
-        from kvorum.testing.check.lenient_tables import LenientTables
-        from kvorum.testing.strict.call_sites import CallSites
+        from kvorum.dynamodb.check.repeated.lenient_tables import LenientTables
+        from kvorum.dynamodb.check.strict.call_sites import CallSites
 
         sites = CallSites(config.rootpath, config.getini(LIBRARIES))
         config.pluginmanager.register(LenientTables(patch, sites))
@@ -222,8 +222,8 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     if LIFETIMES in config.stash or not config.getini(REPORT_STRAY_CALLS):
         return
     if any(map(_requests_fixture, session.items)):
+        from kvorum.dynamodb.check.strict.call_sites import CallSites
         from kvorum.testing.stray_calls import StrayCalls
-        from kvorum.testing.strict.call_sites import CallSites
 
         patch = pytest.MonkeyPatch()
         config.add_cleanup(patch.undo)

@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from kvorum.dynamodb.check.strict.call_sites import CallSites
+from kvorum.dynamodb.check.strict.call_stacks import CallStacks
 from kvorum.testing.botocore_requests import intercept
-from kvorum.testing.strict.call_sites import CallSites
-from kvorum.testing.strict.call_stacks import CallStacks
 
 ADVICE: Final = (
     "moto, another emulator or AWS has received these calls. To send them to kvorum's node, add "

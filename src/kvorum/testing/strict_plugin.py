@@ -21,10 +21,10 @@ from kvorum.testing.dynamodb_plugin import (
 )
 
 if TYPE_CHECKING:
+    from kvorum.dynamodb.check.strict.accepted_findings import AcceptedFindings
+    from kvorum.dynamodb.check.strict.findings import Finding, Findings, Outcome
+    from kvorum.dynamodb.check.strict.request_labels import RequestLabels
     from kvorum.testing.dynamodb import DynamoDB
-    from kvorum.testing.strict.accepted_findings import AcceptedFindings
-    from kvorum.testing.strict.findings import Finding, Findings, Outcome
-    from kvorum.testing.strict.request_labels import RequestLabels
 
 LABELS: Final = pytest.StashKey["RequestLabels"]()
 ACCEPT: Final = "kvorum_strict_accept"
@@ -80,7 +80,7 @@ def pytest_configure(config: pytest.Config) -> None:
             "exempts them; pass only one of the two"
         )
     if without := config.getoption("--kvorum-without"):
-        from kvorum.api.emulator.behaviors import behaviors_without
+        from kvorum.dynamodb.emulator.behaviors import behaviors_without
 
         try:
             behaviors_without(without)
@@ -114,7 +114,7 @@ def marking_of(item: pytest.Item) -> Marking | None:
 
 
 def _accepted(config: pytest.Config) -> "AcceptedFindings":
-    from kvorum.testing.strict.accepted_findings import AcceptedFindings
+    from kvorum.dynamodb.check.strict.accepted_findings import AcceptedFindings
 
     try:
         return AcceptedFindings(config.getini(ACCEPT))
@@ -125,8 +125,8 @@ def _accepted(config: pytest.Config) -> "AcceptedFindings":
 def start_labels(config: pytest.Config) -> "RequestLabels":
     """Label the requests until the end of the test."""
     if LABELS not in config.stash:
-        from kvorum.testing.strict.call_sites import CallSites
-        from kvorum.testing.strict.request_labels import RequestLabels
+        from kvorum.dynamodb.check.strict.call_sites import CallSites
+        from kvorum.dynamodb.check.strict.request_labels import RequestLabels
 
         sites = CallSites(config.rootpath, config.getini(LIBRARIES))
         labels = RequestLabels(config.stash[NODE].endpoint_url, sites, _accepted(config))
@@ -283,7 +283,7 @@ class _Summary:
         return [NOTHING_CHECKED] if is_requested and self._has_run_a_test else []
 
     def _findings(self) -> "Findings":
-        from kvorum.testing.strict.findings import Findings
+        from kvorum.dynamodb.check.strict.findings import Findings
 
         findings = Findings()
         for report in self._reports:

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 import pytest
 from msgspec import to_builtins
 
-from kvorum.api.admin.status.overview import overview_document, topology_document
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in
 from kvorum.protocol.health.conditions import Condition, restriction_of
+from kvorum.status.overview import overview_document, topology_document
 from kvorum.testing import Cluster
 from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
 from tests.support.processes.browser import Browser, open_browser

@@ -12,7 +12,7 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from kvorum.api.dynamodb.tables.backfill import SMALL_TABLE_ITEMS
+from kvorum.dynamodb.operations.tables.backfill import SMALL_TABLE_ITEMS
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.processes.cluster import KVORUM, ON_DISK, RunningCluster, running_cluster
 from tests.support.waiting import wait_until

@@ -15,10 +15,10 @@ from threading import Event
 
 import pytest
 
-from kvorum.cli.compare import items
-from kvorum.cli.remote import table as remote_table
-from kvorum.cli.remote.endpoint import Endpoint
-from kvorum.cli.remote.table import RemoteTable
+from kvorum.dynamodb.move import comparison as items
+from kvorum.dynamodb.move.remote import table as remote_table
+from kvorum.dynamodb.move.remote.endpoint import Endpoint
+from kvorum.dynamodb.move.remote.table import RemoteTable
 from tests.cluster.dynamodb.test_incremental_import import node  # noqa: F401
 from tests.cluster.dynamodb.test_tools import api_at
 from tests.support.command_line import kvorum
@@ -305,5 +305,5 @@ def test_untrusted_certificate_is_reported_with_its_fix(pair, tmp_path):
 
 
 def test_missing_boto3_is_reported_with_its_extra(pair, monkeypatch):
-    monkeypatch.setattr("kvorum.cli.remote.options.find_spec", lambda name: None)
+    monkeypatch.setattr("kvorum.cli.dynamodb.endpoint_options.find_spec", lambda name: None)
     assert_mentions(pair.run().err, "boto3", "[compare]")

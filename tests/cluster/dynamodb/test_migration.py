@@ -28,10 +28,10 @@ READY = "ready for the cutover"
 # The command, with shorter waits. Together they still exceed the deadline of a node's writes.
 PROGRAM = """
 import sys
-from kvorum.cli.remote import errors
+from kvorum.dynamodb.move.remote import errors
 errors.IN_DOUBT_SECONDS = 5
 from kvorum.cli import main
-from kvorum.cli.move import cutover, lease
+from kvorum.dynamodb.move import cutover, lease
 lease.LEASE_SECONDS, lease.SAVE_SECONDS, cutover.QUIET_SECONDS = 2, 0.5, 0.5
 sys.exit(main.run(sys.argv[1:]))
 """

@@ -9,12 +9,13 @@ from threading import Event
 
 import pytest
 
-from kvorum.api.dynamodb.errors import Failure
-from kvorum.cli.move import command, cutover, lease, stream, table_setup
-from kvorum.cli.move.progress import PROGRESS_TABLE
-from kvorum.cli.remote import endpoint
-from kvorum.cli.remote.errors import Stopped
-from kvorum.cli.remote.table import RemoteTable
+from kvorum.cli.dynamodb import move as command
+from kvorum.dynamodb.move import cutover, lease, stream, table_setup
+from kvorum.dynamodb.move.progress import PROGRESS_TABLE
+from kvorum.dynamodb.move.remote import endpoint
+from kvorum.dynamodb.move.remote.errors import Stopped
+from kvorum.dynamodb.move.remote.table import RemoteTable
+from kvorum.dynamodb.operations.errors import Failure
 from kvorum.errors import InUse
 from tests.cluster.dynamodb.test_incremental_import import node  # noqa: F401
 from tests.cluster.dynamodb.test_tools import api_at

@@ -15,7 +15,7 @@ import boto3
 import pytest
 
 from kvorum import Client
-from kvorum.cli.data import dynamodb_restore
+from kvorum.cli.backup import dynamodb_restore
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.net.credentials import format_connection_url, read_ca
 from kvorum.errors import BadRequest, NotAllowed

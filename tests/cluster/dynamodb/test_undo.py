@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.backup.continuous.base_schedule import BaseSchedule
 from kvorum.backup.repository import now_in_utc
-from kvorum.cli.undo.dynamodb_items import ItemUndo
+from kvorum.cli.backup.undo.dynamodb_items import ItemUndo
 from tests.support import leaks
 from tests.support.command_line import kvorum
 from tests.support.fakes import vectors

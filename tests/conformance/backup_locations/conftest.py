@@ -8,7 +8,7 @@ import pytest
 from kvorum.backup.stores import leases
 from kvorum.backup.stores.key import create_key
 from kvorum.base.backoff import Backoff
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from kvorum.testing import Cluster
 from tests.support.cluster_time import set_cluster_time
 from tests.support.command_line import Terminal, connect_commands_to

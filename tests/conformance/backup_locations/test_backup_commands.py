@@ -18,7 +18,7 @@ from kvorum.backup.stores import pieces
 from kvorum.backup.stores.files import LEASES
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.backup.stores.location import own_files, store_of
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from tests.support.cluster_time import allow_backdating
 
 DAY = timedelta(days=1)
@@ -102,7 +102,7 @@ def test_schedule_makes_a_backup_and_excludes_a_second_one(
         codes.append(terminal.run("backup", *arguments, "--every", "1h"))
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("kvorum.cli.data.backup.sleep", start_another)
+    monkeypatch.setattr("kvorum.cli.backup.create.sleep", start_another)
     monkeypatch.setattr("signal.signal", lambda number, handler: None)
     assert terminal.run("backup", *arguments, "--every", "1h", "--keep", "1d") == 0
     assert (codes, len(backups_in(reopen()))) == ([6], 1)

@@ -17,7 +17,7 @@ from kvorum.backup.repository import backups_in
 from kvorum.backup.service_claim import RestartRequired
 from kvorum.backup.stores import leases
 from kvorum.backup.stores.location import own_files
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from kvorum.errors import SettingsInvalid
 from tests.support.cluster_time import allow_backdating
 from tests.support.mentions import assert_mentions

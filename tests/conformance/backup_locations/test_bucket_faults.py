@@ -11,7 +11,7 @@ from kvorum.backup.service_claim import ServiceClaim
 from kvorum.backup.stores import bucket_client, leases
 from kvorum.backup.stores.files import LEASES
 from kvorum.backup.stores.location import store_of
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from kvorum.errors import InUse
 from tests.support.s3_server import SECRET, error_response
 

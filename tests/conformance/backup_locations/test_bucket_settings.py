@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from kvorum.backup.stores.providers import find_provider, parse_url
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from kvorum.errors import SettingsInvalid
 from tests.support.s3_server import SECRET, error_response
 

@@ -17,7 +17,7 @@ from kvorum.backup.stores.files import ENCRYPTED_MARKER, MARKER
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.backup.stores.key import read_key
 from kvorum.backup.stores.store import BackupDamaged
-from kvorum.cli.data.backup_location import open_location
+from kvorum.cli.backup.location import open_location
 from kvorum.errors import SettingsInvalid
 
 COMMANDS = ("backup", "backup --every 1h", "backup list", "backup verify", "restore")

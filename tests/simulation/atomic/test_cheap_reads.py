@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from kvorum.api.dynamodb.native_port import NativePort
 from kvorum.base.thresholds import DEAD_RANGE_RECORDS
+from kvorum.dynamodb.operations.native_port import NativePort
 from kvorum.features.atomic import replica_reads
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.ranges.range_read import RangePage

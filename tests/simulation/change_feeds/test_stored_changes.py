@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum.api.dynamodb.streams.log_merger import LogMerger
+from kvorum.dynamodb.operations.streams.log_merger import LogMerger
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.history_pages import HistoryPage

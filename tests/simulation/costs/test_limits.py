@@ -11,8 +11,8 @@ from functools import partial
 
 import pytest
 
-from kvorum.api.dynamodb.tables.index_definitions import GLOBAL_MAX, LOCAL_MAX
-from kvorum.api.dynamodb.tables.vector_definitions import VECTOR_INDEXES_MAX
+from kvorum.dynamodb.operations.tables.index_definitions import GLOBAL_MAX, LOCAL_MAX
+from kvorum.dynamodb.operations.tables.vector_definitions import VECTOR_INDEXES_MAX
 from kvorum.features.atomic.change_feed import WAITING_REQUESTS_MAX
 from kvorum.features.follow.catalog import CONSUMERS_MAX
 from kvorum.model.tables import DEFAULT_TABLE_ID, new_table

@@ -9,11 +9,6 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.status.fault_tolerance import margin_of
-from kvorum.api.admin.status.node_states import available_members
-from kvorum.api.admin.status.read_quorums import readers_of
-from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
@@ -22,6 +17,11 @@ from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.replicas import actions
 from kvorum.protocol.replicas.partition_state import ReplicaState, ReplicaUse
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
+from kvorum.status.availability import atomic_outages, unavailable_tables
+from kvorum.status.fault_tolerance import margin_of
+from kvorum.status.node_states import available_members
+from kvorum.status.read_quorums import readers_of
+from kvorum.status.restart_check import check_restart
 from kvorum.storage.space import SpaceLevel
 from kvorum.storage.wal_replay import segment_number
 from kvorum.testing import Cluster

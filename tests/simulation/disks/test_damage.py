@@ -5,8 +5,6 @@ from functools import partial
 
 import pytest
 
-from kvorum.api.admin.status.node_states import faults_of
-from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND, lowered
 from kvorum.errors import ChangesLost, Conflict, KvorumError, QuorumNotMet
 from kvorum.features.atomic.feature import AtomicTables
@@ -22,6 +20,8 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.requests.local_get import local_get
 from kvorum.simulator.runtime import machine as machines
 from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.status.node_states import faults_of
+from kvorum.status.restart_check import check_restart
 from kvorum.storage.wal_replay import segment_name, segment_number
 from kvorum.testing import Cluster
 from kvorum.wire.client_frames import LEADER_SCAN, get_frame

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvorum.api.admin.status.node_states import faults_of
 from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
 from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.runtime import machine as machines
+from kvorum.status.node_states import faults_of
 from kvorum.testing import Cluster
 
 pytestmark = pytest.mark.long

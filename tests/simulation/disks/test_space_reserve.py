@@ -6,8 +6,6 @@ from itertools import count
 
 import pytest
 
-from kvorum.api.admin.status.rebalance_progress import moves_of
-from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import lowered
 from kvorum.errors import Overloaded
@@ -17,6 +15,8 @@ from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_space import DISK_BYTES, RESERVE_BYTES, draw_space
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
+from kvorum.status.rebalance_progress import moves_of
+from kvorum.status.restart_check import temporary_obstacles
 from kvorum.storage.space import SpaceMeter
 from kvorum.testing import Cluster, cluster
 from tests.support.command_line import connect_commands_to, kvorum

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.api.dynamodb.cut_rounds import CutRounds
 from kvorum.backup.continuous.transactions import resolved_item
+from kvorum.dynamodb.operations.cut_rounds import CutRounds
 from kvorum.features.atomic.takeover import Takeover
 from kvorum.model.dynamodb_cuts import CUT_RECORD_KEY, undo_of
 from kvorum.model.dynamodb_locks import COMMIT_RECORD_PREFIX, TOKEN_LIFETIME_US

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.api.dynamodb.errors import THROTTLED, Failure
-from kvorum.api.dynamodb.store import writes
+from kvorum.dynamodb.operations.errors import THROTTLED, Failure
+from kvorum.dynamodb.operations.store import writes
 from kvorum.simulator.checks.dynamodb.availability import owners_of
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads import dynamodb_sdk

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvorum.api.dynamodb.native_port import NativePort
-from kvorum.api.dynamodb.store import catalog
 from kvorum.base.durations import DESCRIPTION_CACHE
+from kvorum.dynamodb.operations.native_port import NativePort
+from kvorum.dynamodb.operations.store import catalog
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.simulator.checks.dynamodb.availability import (
     available_keys,

@@ -5,9 +5,9 @@ from typing import Final
 import pytest
 
 import kvorum
-from kvorum.api.admin.status.rebalance_progress import moves_of, moves_text
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.simulator.faults.membership_changes import add_member, decommission
+from kvorum.status.rebalance_progress import moves_of, moves_text
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
 from tests.support.moves import MovingCluster, count_queries

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.api.admin.status.node_states import problems_of
-from kvorum.api.admin.status.rebalance_progress import moves_of
-from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import read_plan
 from kvorum.simulator.run import run_plan
+from kvorum.status.node_states import problems_of
+from kvorum.status.rebalance_progress import moves_of
+from kvorum.status.restart_check import temporary_obstacles
 from kvorum.testing import Cluster, cluster
 from kvorum.wire.framing import PROTOCOL_VERSION
 from kvorum.wire.messages import Hello

@@ -3,8 +3,8 @@
 import pytest
 
 import kvorum
-from kvorum.api.admin.status.rebalance_progress import moves_of, moves_text
 from kvorum.cli.cluster.node_statuses import tables_of
+from kvorum.status.rebalance_progress import moves_of, moves_text
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
 

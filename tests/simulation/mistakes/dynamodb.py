@@ -2,12 +2,12 @@
 
 from msgspec.structs import replace
 
-from kvorum.api.dynamodb import leader_functions
-from kvorum.api.dynamodb.api_call import ApiCall
-from kvorum.api.dynamodb.items import batch, index_reads, transactions
-from kvorum.api.dynamodb.store import commit_records, writes
-from kvorum.api.dynamodb.streams import records
-from kvorum.api.dynamodb.tables import backfill, due_cleanup
+from kvorum.dynamodb.operations import leader_functions
+from kvorum.dynamodb.operations.api_call import ApiCall
+from kvorum.dynamodb.operations.items import batch, index_reads, transactions
+from kvorum.dynamodb.operations.store import commit_records, writes
+from kvorum.dynamodb.operations.streams import records
+from kvorum.dynamodb.operations.tables import backfill, due_cleanup
 from kvorum.features.atomic.description_fences import DescriptionFences
 from kvorum.features.atomic.last_descriptions import LastDescriptions
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed

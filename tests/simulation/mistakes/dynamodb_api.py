@@ -4,12 +4,12 @@ from unittest.mock import ANY
 
 from msgspec.structs import replace
 
-from kvorum.api.dynamodb.items import operations
-from kvorum.api.dynamodb.schema.request_types import DeleteItem
-from kvorum.api.dynamodb.store import vector_entries
-from kvorum.api.dynamodb.store.pending_write import PendingWrite
-from kvorum.api.dynamodb.vectors import search
-from kvorum.api.dynamodb.vectors.cache import VectorCache
+from kvorum.dynamodb.operations.items import operations
+from kvorum.dynamodb.operations.schema.request_types import DeleteItem
+from kvorum.dynamodb.operations.store import vector_entries
+from kvorum.dynamodb.operations.store.pending_write import PendingWrite
+from kvorum.dynamodb.operations.vectors import search
+from kvorum.dynamodb.operations.vectors.cache import VectorCache
 
 
 def delete_item_ignores_its_condition(patch):

@@ -5,11 +5,11 @@
 
 from msgspec.structs import replace
 
-from kvorum.api.dynamodb.cut_feature import TransactionCuts
-from kvorum.api.dynamodb.cut_rounds import CutRounds
-from kvorum.api.dynamodb.items import transactions
-from kvorum.api.dynamodb.streams import records
-from kvorum.api.dynamodb.tables import backfill
+from kvorum.dynamodb.operations.cut_feature import TransactionCuts
+from kvorum.dynamodb.operations.cut_rounds import CutRounds
+from kvorum.dynamodb.operations.items import transactions
+from kvorum.dynamodb.operations.streams import records
+from kvorum.dynamodb.operations.tables import backfill
 from kvorum.features.atomic.cut_guard import CutGuard
 from kvorum.features.atomic.standby_lag import StandbyLag
 from kvorum.model.dynamodb_cuts import CutRecord

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum.api.dynamodb.routes import SERVICES
-from kvorum.api.dynamodb.tables import unsupported
+from kvorum.dynamodb.operations.routes import SERVICES
+from kvorum.dynamodb.operations.tables import unsupported
 from tests.outages import stored_file
 from tests.outages.cluster import OutageCluster
 from tests.outages.measure import CALLS, in_copy, prepare

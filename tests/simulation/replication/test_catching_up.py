@@ -5,9 +5,9 @@ from typing import Final
 
 import pytest
 
-from kvorum.api.admin.status.restart_check import check_restart
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
+from kvorum.status.restart_check import check_restart
 from kvorum.testing import Cluster
 
 KEYS: Final = [f"k{number}" for number in range(200)]

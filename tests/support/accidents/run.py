@@ -4,10 +4,6 @@ import logging
 from contextlib import suppress
 from random import Random
 
-from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.status.fault_tolerance import margin_of
-from kvorum.api.admin.status.node_states import available_members
-from kvorum.api.admin.status.read_quorums import readers_of
 from kvorum.base.config import NodeConfig
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.inspection_results import answers_in
@@ -19,6 +15,10 @@ from kvorum.simulator.checks.replicas.convergence import pending_moves
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.damage_repair import RESTART_US
+from kvorum.status.availability import atomic_outages, unavailable_tables
+from kvorum.status.fault_tolerance import margin_of
+from kvorum.status.node_states import available_members
+from kvorum.status.read_quorums import readers_of
 from kvorum.storage.damage_report import RepairStage
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient

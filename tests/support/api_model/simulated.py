@@ -14,9 +14,9 @@ from unittest.mock import patch
 
 from greenlet import getcurrent
 
+from kvorum.cli.backup.undo import command as undo_command
 from kvorum.cli.framework import common_options
 from kvorum.cli.importer import writer
-from kvorum.cli.undo import command as undo_command
 from kvorum.client.locks import renewal
 from kvorum.errors import IncompleteReadWarning, OutcomeUnknown, Overloaded, UnknownTable
 from kvorum.simulator.faults.node_faults import inject_fault

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import psutil
 
-from kvorum.api.admin.status.restart_check import temporary_obstacles
 from kvorum.base.config import NodeConfig
 from kvorum.errors import KvorumError
 from kvorum.model.keyspace import SPACE_RECORDS
@@ -19,6 +18,7 @@ from kvorum.model.records.liveness import is_live
 from kvorum.model.records.record import split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.server.disk.datadir import open_data
+from kvorum.status.restart_check import temporary_obstacles
 from kvorum.storage.engine import StorageError
 from tests.support.waiting import Stopwatch, wait_until
 

@@ -13,12 +13,12 @@ from prometheus_client import generate_latest
 from kvorum.api.admin.metrics.catalog import begin_scrape
 from kvorum.api.admin.metrics.encoder import MetricsEncoder
 from kvorum.api.admin.server import AdminPort
-from kvorum.api.admin.status.consumer_status import NO_CONSUMERS, ConsumerState
 from kvorum.base.counters import OperationCounts
 from kvorum.client.net.addresses import Address
 from kvorum.server.environment import Event
 from kvorum.server.net.fd_limits import OpenFiles
 from kvorum.server.process import RunningNode
+from kvorum.status.consumer_status import NO_CONSUMERS, ConsumerState
 from tests.support.fakes.http_node import FakeTransport, FakeTurns, parse_replies
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import HttpResponse

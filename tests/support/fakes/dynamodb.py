@@ -15,11 +15,11 @@ from botocore.awsrequest import AWSResponse
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from kvorum.api.dynamodb.api_call import ApiCall
-from kvorum.api.dynamodb.errors import Failure
-from kvorum.api.dynamodb.leader_functions import register_functions
-from kvorum.api.dynamodb.vectors.feature import VectorSearch
-from kvorum.api.dynamodb_server.service import DynamoApi
+from kvorum.dynamodb.operations.api_call import ApiCall
+from kvorum.dynamodb.operations.errors import Failure
+from kvorum.dynamodb.operations.leader_functions import register_functions
+from kvorum.dynamodb.operations.vectors.feature import VectorSearch
+from kvorum.dynamodb.server.service import DynamoApi
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value

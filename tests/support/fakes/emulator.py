@@ -4,8 +4,8 @@ import json
 from contextlib import contextmanager
 from types import SimpleNamespace
 
-from kvorum.api.dynamodb.native_port import NativePort
-from kvorum.api.emulator.service import EmulatorApi
+from kvorum.dynamodb.emulator.service import EmulatorApi
+from kvorum.dynamodb.operations.native_port import NativePort
 from tests.support.fakes.dynamodb import DynamoNode, _Work, index, table
 from tests.support.fakes.http_node import request
 

@@ -5,8 +5,8 @@ from base64 import b64encode
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvorum.api.dynamodb_server.runtime import add_native_port
 from kvorum.base.config import NodeConfig
+from kvorum.dynamodb.server.runtime import add_native_port
 from kvorum.model.users import OWNER, SALT_BYTES, key_of
 from kvorum.protocol.connections.authorization import Access
 from kvorum.server.net.connection import Listener

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import kvorum
-from kvorum.api.admin.status.rebalance_progress import planned_transfers
 from kvorum.model.cluster.topology import Topology
+from kvorum.status.rebalance_progress import planned_transfers
 from tests.support.kubernetes import api
 
 DEPLOY = Path(__file__).parents[3] / "deploy"

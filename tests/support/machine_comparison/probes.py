@@ -7,14 +7,14 @@ from contextlib import closing
 from enum import IntEnum
 
 import kvorum
-from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.status.fault_tolerance import margin_of
-from kvorum.api.admin.status.node_states import available_members
-from kvorum.api.admin.status.read_quorums import readers_of
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import IncompleteReadWarning
 from kvorum.model.key_hashing import table_id_of
+from kvorum.status.availability import atomic_outages, unavailable_tables
+from kvorum.status.fault_tolerance import margin_of
+from kvorum.status.node_states import available_members
+from kvorum.status.read_quorums import readers_of
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 # All acknowledged replicas are on disk, so that no fault of one machine may lose a write.

@@ -6,7 +6,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
-from kvorum.api.dynamodb.errors import Failure
+from kvorum.dynamodb.operations.errors import Failure
 
 HASHES = 1 << 32
 SHARDS_PER_PAGE = 2

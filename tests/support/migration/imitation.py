@@ -17,8 +17,8 @@ from typing import Self
 
 from msgspec.json import decode, encode
 
-from kvorum.api.dynamodb.errors import Failure
-from kvorum.api.dynamodb.leader_functions import update_item
+from kvorum.dynamodb.operations.errors import Failure
+from kvorum.dynamodb.operations.leader_functions import update_item
 from tests.support.migration.imitated_stream import HASHES, ImitatedStream, Json
 
 Position = tuple[int, bytes]  # The hash of a key, and its JSON.

@@ -95,7 +95,7 @@ def poll_certificate_often() -> None:
 
 def use_small_shards() -> None:
     """Give a stream one shard for every two partitions, so that a small cluster has several."""
-    from kvorum.api.dynamodb.streams import shard_order
+    from kvorum.dynamodb.operations.streams import shard_order
 
     shard_order.SHARD_PARTITIONS = 2
 

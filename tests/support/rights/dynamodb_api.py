@@ -8,8 +8,8 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from kvorum.api.dynamodb.native_calls import NATIVE_OPERATIONS
-from kvorum.api.dynamodb.routes import SERVICES
+from kvorum.dynamodb.operations.native_calls import NATIVE_OPERATIONS
+from kvorum.dynamodb.operations.routes import SERVICES
 from tests.support.fakes.dynamodb import table as table_definition
 from tests.support.fakes.vectors import search_request
 from tests.support.rights.case import Case, Need

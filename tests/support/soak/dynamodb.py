@@ -5,8 +5,8 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from kvorum.api.dynamodb.store.index_maintenance import EXPIRY_GRACE_SECONDS
 from kvorum.base.overrides import override
+from kvorum.dynamodb.operations.store.index_maintenance import EXPIRY_GRACE_SECONDS
 from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from tests.support.soak.connections import Connections
 from tests.support.soak.workloads import (

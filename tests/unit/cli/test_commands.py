@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import kvorum
-from kvorum.api.admin.status.node_states import STARTUP_GRACE_US
+from kvorum.status.node_states import STARTUP_GRACE_US
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
 from tests.support.command_line import Terminal, connect_commands_to

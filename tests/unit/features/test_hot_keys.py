@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.api.admin.status.hot_keys import Measurement, top_document
 from kvorum.cli.cluster import top as top_command
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.errors import BadRequest
 from kvorum.features.hot_keys.feature import MEASUREMENTS_MAX
 from kvorum.features.hot_keys.frequent_keys import FrequentKeys
 from kvorum.simulator.runtime.dynamodb import SimulatedApiRuntime
+from kvorum.status.hot_keys import Measurement, top_document
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery

@@ -11,7 +11,6 @@ from prometheus_client.exposition import choose_encoder
 
 from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.data_page import item_browser
-from kvorum.api.admin.json_views import found_document, table_document
 from kvorum.api.admin.metrics.catalog import begin_scrape
 from kvorum.api.admin.metrics.encoder import MetricsEncoder
 from kvorum.api.admin.schemas import (
@@ -26,23 +25,6 @@ from kvorum.api.admin.schemas import (
     requested_key,
 )
 from kvorum.api.admin.scrape_targets import ScrapeTargets
-from kvorum.api.admin.status.consumer_status import (
-    NO_CONSUMERS,
-    ConsumerMonitor,
-    ConsumerState,
-    async_consumer_state,
-)
-from kvorum.api.admin.status.explain import explain_document
-from kvorum.api.admin.status.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
-from kvorum.api.admin.status.node_states import status_document
-from kvorum.api.admin.status.overview import (
-    About,
-    event_document,
-    overview_document,
-    topology_document,
-)
-from kvorum.api.admin.status.repair_status import repairs_document
-from kvorum.api.admin.status.request_history import INTERVAL, history_document
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.query_string import int_parameter
 from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
@@ -62,6 +44,19 @@ from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
 from kvorum.protocol.replicas.actions import WRITE
 from kvorum.server.process import RunningNode
+from kvorum.status.consumer_status import (
+    NO_CONSUMERS,
+    ConsumerMonitor,
+    ConsumerState,
+    async_consumer_state,
+)
+from kvorum.status.explain import explain_document
+from kvorum.status.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
+from kvorum.status.json_views import found_document, table_document
+from kvorum.status.node_states import status_document
+from kvorum.status.overview import About, event_document, overview_document, topology_document
+from kvorum.status.repair_status import repairs_document
+from kvorum.status.request_history import INTERVAL, history_document
 
 # The longest measurement of the busiest keys. It continues if the HTTP client disconnects.
 TOP_SECONDS_MAX: Final = 5

@@ -29,7 +29,6 @@ from kvorum.api.admin.data_page.record_editor import (
     put_value,
 )
 from kvorum.api.admin.handlers import TOP_SECONDS_MAX, Api
-from kvorum.api.admin.json_views import Found, Stored, Table
 from kvorum.api.admin.schemas import (
     HTML,
     JSON,
@@ -46,20 +45,6 @@ from kvorum.api.admin.schemas import (
     answer_of,
 )
 from kvorum.api.admin.scrape_targets import TargetGroup
-from kvorum.api.admin.status.consumer_status import Consumer
-from kvorum.api.admin.status.explain import Explained
-from kvorum.api.admin.status.hot_keys import KEYS_MAX, Top
-from kvorum.api.admin.status.node_states import SilentNode, SpeakingNode, Status
-from kvorum.api.admin.status.overview import (
-    About,
-    NodeOverview,
-    Overview,
-    Ring,
-    ShownEvent,
-    SilentOverview,
-)
-from kvorum.api.admin.status.repair_status import Repairs
-from kvorum.api.admin.status.request_history import History
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.openapi_schemas import (
@@ -73,6 +58,14 @@ from kvorum.api.http.openapi_schemas import (
     schemas_of,
 )
 from kvorum.api.http.query_string import parse_query
+from kvorum.status.consumer_status import Consumer
+from kvorum.status.explain import Explained
+from kvorum.status.hot_keys import KEYS_MAX, Top
+from kvorum.status.json_views import Found, Stored, Table
+from kvorum.status.node_states import SilentNode, SpeakingNode, Status
+from kvorum.status.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
+from kvorum.status.repair_status import Repairs
+from kvorum.status.request_history import History
 
 SCRIPT: Final = "text/javascript; charset=utf-8"
 # The file and media type for each path.

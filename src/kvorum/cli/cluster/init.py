@@ -7,8 +7,6 @@ from typing import Annotated, Final
 
 import msgspec
 
-from kvorum.api.admin.json_views import text_document
-from kvorum.api.admin.status.rebalance_progress import evaluate_topology
 from kvorum.cli.framework.member_argument import members_from_texts
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_new
@@ -26,6 +24,8 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.placement.report import PlacementReport, uneven_zones_warning
 from kvorum.model.quorum import DurabilityName
+from kvorum.status.json_views import text_document
+from kvorum.status.rebalance_progress import evaluate_topology
 
 DEFAULT_QUORUM: Final = 2
 

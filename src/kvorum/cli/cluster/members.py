@@ -9,20 +9,6 @@ from typing import Annotated, Final
 
 import msgspec
 
-from kvorum.api.admin.json_views import instant_text
-from kvorum.api.admin.status.fault_tolerance import margin_without
-from kvorum.api.admin.status.leave_capacity import check_disk_space
-from kvorum.api.admin.status.rebalance_progress import (
-    average_per_replica,
-    evaluate_topology,
-    moves_of,
-    moves_text,
-    planned_transfers,
-    present_placement,
-    rough_duration_text,
-    seconds_to_move,
-    transfers_by_member,
-)
 from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import (
     kind_of,
@@ -71,6 +57,20 @@ from kvorum.model.placement.report import (
     combine_reports,
     evaluate_placement,
     uneven_zones_warning,
+)
+from kvorum.status.fault_tolerance import margin_without
+from kvorum.status.json_views import instant_text
+from kvorum.status.leave_capacity import check_disk_space
+from kvorum.status.rebalance_progress import (
+    average_per_replica,
+    evaluate_topology,
+    moves_of,
+    moves_text,
+    planned_transfers,
+    present_placement,
+    rough_duration_text,
+    seconds_to_move,
+    transfers_by_member,
 )
 
 POLL_INTERVAL_SECONDS: Final = 1.0

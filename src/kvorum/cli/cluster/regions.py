@@ -2,7 +2,6 @@
 
 from typing import Annotated
 
-from kvorum.api.admin.status.region_status import Region, regions_of
 from kvorum.cli.cluster.members import move_primary_region, refuse_region_leave, watch_leave
 from kvorum.cli.cluster.remove_region import Incomplete, atomic_lag_note, declare_lost, lag_text
 from kvorum.cli.framework.common_options import (
@@ -20,6 +19,7 @@ from kvorum.features.rebalancing.primary_region_change import is_promoting, targ
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Member, Topology
+from kvorum.status.region_status import Region, regions_of
 
 
 class RegionSurvey:

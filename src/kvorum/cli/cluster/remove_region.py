@@ -6,8 +6,6 @@
 
 from typing import Annotated, Final
 
-from kvorum.api.admin.json_views import duration_text
-from kvorum.api.admin.status.region_status import Region, regions_of
 from kvorum.base.durations import CURRENT_LAG
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
@@ -17,6 +15,8 @@ from kvorum.errors import BadRequest
 from kvorum.model.cluster.lost_regions import regions_text
 from kvorum.model.cluster.regions import primary_region_of, region_from_text, region_name
 from kvorum.model.cluster.topology import Topology
+from kvorum.status.json_views import duration_text
+from kvorum.status.region_status import Region, regions_of
 
 Incomplete = Annotated[
     bool,

@@ -14,7 +14,6 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
-from kvorum.api.admin.json_views import instant_text, member_name, text_document
 from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.cli.data.export import atomic_output
@@ -39,6 +38,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.status.json_views import instant_text, member_name, text_document
 from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX, AsideDiscard, AsideDiscarded
 
 DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer listing is not useful on a terminal.

@@ -8,10 +8,6 @@ import re
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 
-from kvorum.api.admin.json_views import counted, duration_text
-from kvorum.api.admin.status.fault_tolerance import Tables, impact_of_stopping
-from kvorum.api.admin.status.node_states import NodeState, commands_of, error_text
-from kvorum.api.admin.status.restart_check import RestartCheck
 from kvorum.cli.cluster.member_selection import kind_of, members_named
 from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -20,6 +16,10 @@ from kvorum.model.cluster.machines import Machine, machines_of
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
+from kvorum.status.fault_tolerance import Tables, impact_of_stopping
+from kvorum.status.json_views import counted, duration_text
+from kvorum.status.node_states import NodeState, commands_of, error_text
+from kvorum.status.restart_check import RestartCheck
 
 
 def has_shared_machines(topology: Topology) -> bool:

@@ -5,7 +5,11 @@ from math import ceil
 from time import monotonic, sleep, strftime
 from typing import Annotated, Final
 
-from kvorum.api.admin.status.hot_keys import (
+from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
+from kvorum.cli.framework.output import BOLD, YELLOW, Styled, out
+from kvorum.client.sync_client import Client
+from kvorum.errors import CommandFailed
+from kvorum.status.hot_keys import (
     KEYS_DEFAULT,
     KEYS_MAX,
     LIVE_SECONDS,
@@ -14,10 +18,6 @@ from kvorum.api.admin.status.hot_keys import (
     Measurement,
     Top,
 )
-from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
-from kvorum.cli.framework.output import BOLD, YELLOW, Styled, out
-from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed
 from kvorum.wire.messages.hot_keys import MEASUREMENT_SECONDS_MAX
 
 RATE_COLUMNS: Final = (">share", ">reads/s", ">writes/s")

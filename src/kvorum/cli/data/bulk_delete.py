@@ -9,7 +9,6 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from kvorum.api.admin.json_views import counted
 from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.cli.data.key_lines import Readings, is_from_json
 from kvorum.cli.framework.common_options import table_named
@@ -28,6 +27,7 @@ from kvorum.errors import (
     SettingsInvalid,
     TooLarge,
 )
+from kvorum.status.json_views import counted
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
 from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.ranges import RangeAnswer

@@ -3,14 +3,6 @@
 from contextlib import suppress
 from typing import Annotated, Final
 
-from kvorum.api.admin.status.consumer_status import (
-    activity_text,
-    backlog_text,
-    consumer_document,
-    consumer_state,
-    dead_letters_text,
-    lag_text,
-)
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     Nodes,
@@ -25,6 +17,14 @@ from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES, LEGACY_CONSUMERS
+from kvorum.status.consumer_status import (
+    activity_text,
+    backlog_text,
+    consumer_document,
+    consumer_state,
+    dead_letters_text,
+    lag_text,
+)
 from kvorum.triggers.backlog import FEED, logged_tables, saved_position
 from kvorum.triggers.source_table import find_table
 from kvorum.triggers.state.removal import drop_trigger, has_trigger

@@ -23,7 +23,6 @@ from typing import Annotated, Any, BinaryIO, Final, Literal
 
 import msgspec
 
-from kvorum.api.admin.json_views import text_document
 from kvorum.base.operating_system import create_private
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.exported_elements import elements_in, exported_fields
@@ -57,6 +56,7 @@ from kvorum.errors import (
 )
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.status.json_views import text_document
 
 FormatName = Literal["jsonl", "csv"]
 CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbitrary bytes.

@@ -13,12 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from msgspec import to_builtins
 
-from kvorum.api.admin.json_views import (
-    context_from_text,
-    found_document,
-    stored_document,
-    text_document,
-)
 from kvorum.base.bounded_input import read_file, read_stream
 from kvorum.base.config import VALUE_BYTES_LIMIT
 from kvorum.base.file_errors import using
@@ -79,6 +73,12 @@ from kvorum.model.records.crdt_set_map import (
     with_option,
 )
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.status.json_views import (
+    context_from_text,
+    found_document,
+    stored_document,
+    text_document,
+)
 
 if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable

@@ -2,8 +2,6 @@
 
 from typing import Annotated
 
-from kvorum.api.admin.json_views import member_name, table_document
-from kvorum.api.admin.status.hidden_tables import hidden_tables
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -24,6 +22,8 @@ from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.rate_limits import limits_text
 from kvorum.model.table_options import OPTIONS, OptionValue, TableChanges, TableOptions, unit_of
+from kvorum.status.hidden_tables import hidden_tables
+from kvorum.status.json_views import member_name, table_document
 
 Name = Annotated[str, "NAME", "The name of the table.", {"check": utf8}]
 
@@ -116,7 +116,7 @@ def set_table(
         else:
             if given:
                 # Imported here, so that other commands don't load the DynamoDB API.
-                from kvorum.cli.data.dynamodb_expiry import disable_ttl
+                from kvorum.cli.backup.dynamodb_expiry import disable_ttl
 
                 disable_ttl(client, items)
             changed = dynamodb_tables.configure(client, items, dict(limit or ()))

@@ -4,12 +4,6 @@ from typing import Annotated
 
 from msgspec import to_builtins
 
-from kvorum.api.admin.json_views import (
-    context_from_text,
-    found_document,
-    member_name,
-    stored_document,
-)
 from kvorum.cli.data.key_commands import (
     WRITE_BLINDLY,
     Blind,
@@ -37,6 +31,7 @@ from kvorum.cli.framework.stdio import OutputLost
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.errors import KvorumError, OutcomeUnknown, error_of
 from kvorum.model.cluster.topology import Topology
+from kvorum.status.json_views import context_from_text, found_document, member_name, stored_document
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
 from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent
 

@@ -21,7 +21,6 @@ from typing import Final, TextIO
 
 from msgspec import to_builtins
 
-from kvorum.api.admin.json_views import member_name
 from kvorum.base.operating_system import TERMINAL_DEVICE
 from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, escaped_value
 from kvorum.base.text_encoding import cut_text
@@ -37,6 +36,7 @@ from kvorum.cli.framework.stdio import (
 from kvorum.client.results import Ack
 from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
+from kvorum.status.json_views import member_name
 
 MIN_COLUMN_WIDTH: Final = 4  # A wrapped column is never narrower than this.
 COUNTED_EVERY_SECONDS: Final = 0.2

@@ -60,18 +60,18 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             needs_posix=True,
         ),
         "dynamodb": Command(
-            "kvorum.cli.local.dynamodb:dynamodb",
+            "kvorum.cli.dynamodb.emulator:dynamodb",
             "Run a single node with the DynamoDB API until Ctrl-C, as a replacement for DynamoDB "
             "Local.",
             needs_posix=True,
         ),
         "dynamodb run": Command(
-            "kvorum.cli.local.dynamodb_tests:run",
+            "kvorum.cli.dynamodb.run_and_check:run",
             "Run a test command on in-memory nodes with the DynamoDB API.",
             needs_posix=True,
         ),
         "dynamodb check": Command(
-            "kvorum.cli.local.dynamodb_tests:check",
+            "kvorum.cli.dynamodb.run_and_check:check",
             "Run a test command, such as npm test, and report the program's DynamoDB bugs.",
             needs_posix=True,
         ),
@@ -145,11 +145,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Trace one request through the cluster",
         ),
         "dynamodb move": Command(
-            "kvorum.cli.move.command:move",
+            "kvorum.cli.dynamodb.move:move",
             "Move live DynamoDB tables between AWS, kvorum or any other endpoints.",
         ),
         "dynamodb compare": Command(
-            "kvorum.cli.compare.command:compare",
+            "kvorum.cli.dynamodb.compare:compare",
             "Compare two DynamoDB tables, in AWS, in kvorum or at any other endpoint.",
         ),
     },
@@ -181,36 +181,36 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
     },
     "Back up and restore": {
         "backup": Command(
-            "kvorum.cli.data.backup:backup",
+            "kvorum.cli.backup.create:backup",
             "Back up a running cluster to a folder or bucket: once, periodically or continuously.",
         ),
         "backup list": Command(
-            "kvorum.cli.data.backup_inspection:list_backups",
+            "kvorum.cli.backup.inspection:list_backups",
             "List the backups in a folder or bucket, and the times that can be restored.",
         ),
         "backup history": Command(
-            "kvorum.cli.data.backup_history:history",
+            "kvorum.cli.backup.history:history",
             "Show when records were written or deleted, and when tables were dropped.",
         ),
         "backup verify": Command(
-            "kvorum.cli.data.backup_inspection:verify",
+            "kvorum.cli.backup.inspection:verify",
             "Check every record of a backup for damage. Exits with 1 if any record is damaged.",
         ),
         "backup keygen": Command(
-            "kvorum.cli.data.backup_location:keygen",
+            "kvorum.cli.backup.location:keygen",
             "Create a key file for encrypted backups.",
         ),
         "backup accept-loss": Command(
-            "kvorum.cli.data.backup_losses:accept_loss",
+            "kvorum.cli.backup.losses:accept_loss",
             "Let --keep remove the last backup from before the cluster lost data.",
         ),
         "restore": Command(
-            "kvorum.cli.data.restore:restore",
+            "kvorum.cli.backup.restore:restore",
             "Restore a backup or a point in time: into an empty cluster, or one table into "
             "any cluster.",
         ),
         "undo": Command(
-            "kvorum.cli.undo.command:undo",
+            "kvorum.cli.backup.undo.command:undo",
             "Revert the writes of a period in live tables, using a continuous backup.",
         ),
     },

@@ -14,7 +14,6 @@ from itertools import islice
 from shlex import quote
 from typing import Annotated, BinaryIO, Final
 
-from kvorum.api.admin.json_views import counted, text_document
 from kvorum.base.file_errors import using
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.framework.common_options import (
@@ -49,6 +48,7 @@ from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, native_write_refusal
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, TableSettings
+from kvorum.status.json_views import counted, text_document
 
 # Collect garbage rarely, because an import allocates many objects but no reference cycles.
 GC_THRESHOLD: Final = 100_000

@@ -10,9 +10,6 @@ import msgspec
 from msgspec import DecodeError, Raw
 from msgspec.json import Decoder, encode
 
-from kvorum.api.dynamodb.errors import Failure
-from kvorum.api.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
-from kvorum.api.dynamodb.store.index_maintenance import expiry_of
 from kvorum.base.overrides import override
 from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.data.export import FormatName
@@ -31,6 +28,9 @@ from kvorum.cli.importer.row_mapping import Columns, Row, RowValue, detect_forma
 from kvorum.cli.importer.writer import ImportProgress, RefusedRow, RowWriter
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of, error_of
 from kvorum.client.sync_client import Client
+from kvorum.dynamodb.operations.errors import Failure
+from kvorum.dynamodb.operations.schema.key_encoding import KeyAttribute, KeySchema
+from kvorum.dynamodb.operations.store.index_maintenance import expiry_of
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 

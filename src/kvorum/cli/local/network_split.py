@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvorum.api.admin.status.region_status import connectivity_text, regions_of
 from kvorum.base.retry import Retry
 from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.output import out
@@ -19,6 +18,7 @@ from kvorum.errors import BadRequest
 from kvorum.local.child_processes import TOPOLOGY_FILE
 from kvorum.model.cluster.regions import region_name
 from kvorum.server.disk.atomic_write import write_atomically
+from kvorum.status.region_status import connectivity_text, regions_of
 
 CUT_FILE: Final = "cut"
 DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.

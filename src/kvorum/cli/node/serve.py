@@ -7,7 +7,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-from kvorum.api.dynamodb_server.runtime import add_native_port
 from kvorum.base.config import MEANINGS
 from kvorum.cli.framework.common_options import EngineName, directory
 from kvorum.cli.node.join import (
@@ -28,6 +27,7 @@ from kvorum.cli.node.settings import (
 )
 from kvorum.cli.node.starting_topology import starts_from_file
 from kvorum.client.net.addresses import Address
+from kvorum.dynamodb.server.runtime import add_native_port
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.server.disk.datadir import check_unlocked
@@ -367,7 +367,7 @@ def _services(addresses: dict[str, Address]) -> dict[str, Service]:
 
         factories["--admin"] = AdminPort
     if "--dynamodb" in addresses:
-        from kvorum.api.dynamodb_server.service import DynamoApi
+        from kvorum.dynamodb.server.service import DynamoApi
 
         factories["--dynamodb"] = DynamoApi.of_node
     return {option: Service(addresses[option], factory) for option, factory in factories.items()}

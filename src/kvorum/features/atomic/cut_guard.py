@@ -26,7 +26,7 @@ from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import PutRequest
 
-# These leader functions are defined in ``api/dynamodb/leader_functions.py``.
+# These leader functions are defined in ``dynamodb/operations/leader_functions.py``.
 DECIDE: Final = b"dynamodb.decide"
 UNLOCK_ITEM: Final = b"dynamodb.unlock"
 CLEAN_UNDO: Final = b"dynamodb.undo"

@@ -3,7 +3,7 @@
 A node prepares a write from its cached description, which may lack a new index or time to live.
 Each write therefore carries the *version* of that description, which is the record index of the
 description in the catalog table. A *fence* is the lowest version that one partition accepts for one
-table. ``api/dynamodb/store/fences.py`` raises the fences before a backfill.
+table. ``dynamodb/operations/store/fences.py`` raises the fences before a backfill.
 
 Normally, every node stores the fence once for all its partitions (``node_fences.py``). If a node
 does not respond, each partition gets its own fence instead.

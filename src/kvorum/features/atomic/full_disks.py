@@ -8,7 +8,7 @@ from kvorum.wire.client_frames import CHANGE, PutRequest
 
 # Dropping a DynamoDB table, reading a stream and running a consumer all write to these tables.
 BOOKKEEPING_TABLES: Final = (CATALOG_TABLE, CONSUMERS, LEASES, LOCKS)
-# These functions of ``api/dynamodb/leader_functions.py`` finish earlier writes, or let items
+# These functions of ``dynamodb/operations/leader_functions.py`` finish earlier writes, or let items
 # expire.
 CLEANUP_FUNCTIONS: Final = (
     b"dynamodb.unlock",

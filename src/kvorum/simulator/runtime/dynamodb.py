@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.api.dynamodb.native_port import NativePort
-from kvorum.api.dynamodb.runtime import ApiRuntime
-from kvorum.api.dynamodb.tables.maintenance import Maintenance
 from kvorum.base.overrides import override
+from kvorum.dynamodb.operations.native_port import NativePort
+from kvorum.dynamodb.operations.runtime import ApiRuntime
+from kvorum.dynamodb.operations.tables.maintenance import Maintenance
 from kvorum.protocol.connections.authorization import Access
 from kvorum.simulator.plans.plan import SECOND
 

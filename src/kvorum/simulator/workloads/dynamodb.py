@@ -5,9 +5,9 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from kvorum.api.dynamodb.native_port import NativePort
-from kvorum.api.dynamodb.streams.operations import ITERATOR_SECONDS
 from kvorum.base.durations import CLAIM_ABANDONED_AFTER
+from kvorum.dynamodb.operations.native_port import NativePort
+from kvorum.dynamodb.operations.streams.operations import ITERATOR_SECONDS
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb.availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb.history import DynamoHistory

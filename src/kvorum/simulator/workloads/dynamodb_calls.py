@@ -7,7 +7,7 @@ which the writer chooses, and ``version``, which the leader computes from the pr
 from random import Random
 from typing import Any, Final
 
-from kvorum.api.dynamodb.schema.attribute_values import Item
+from kvorum.dynamodb.operations.schema.attribute_values import Item
 from kvorum.simulator.checks.dynamodb.history import DynamoHistory, Log, Read, Search, Write
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk, key_schema
 

@@ -8,9 +8,9 @@ table's index and stream must agree with its items.
 from random import Random
 from typing import Any, Final
 
-from kvorum.api.dynamodb.native_port import NativePort
-from kvorum.api.dynamodb.schema.attribute_values import Item
 from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.dynamodb.operations.native_port import NativePort
+from kvorum.dynamodb.operations.schema.attribute_values import Item
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.simulator.checks.dynamodb.leftovers import undo_values

@@ -11,7 +11,7 @@ class DynamoQuery(ChangeRequest, tag=180):
     """
 
     request: int
-    # A DynamoDB operation such as "Scan", or an operation from ``api/dynamodb/tool_operations.py``.
+    # A DynamoDB operation such as "Scan", or one from ``dynamodb/operations/tool_operations.py``.
     operation: str
     body: bytes  # The JSON request body, as it would be sent to the DynamoDB port.
     # Stays the same when a call is retried, so that its writes are applied only once.

@@ -109,8 +109,8 @@ class AppliedResponse(Message, tag=79):
 class CutProbe(Message, tag=68):
     """Sent to every member by a node that advances the cuts of DynamoDB transactions.
 
-    See ``api/dynamodb/cut_rounds.py``. The member sends ``CutReport`` at once, and again when it
-    has done its share of the round.
+    See ``dynamodb/operations/cut_rounds.py``. The member sends ``CutReport`` at once, and again
+    when it has done its share of the round.
     """
 
     sent_at: int

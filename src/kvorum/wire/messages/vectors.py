@@ -1,4 +1,4 @@
-"""Messages of vector search (``api/dynamodb/vectors/``).
+"""Messages of vector search (``dynamodb/operations/vectors/``).
 
 A member that announces them in ``Welcome`` also maintains vector indexes.
 """

@@ -10,9 +10,9 @@ from functools import cache
 import botocore.session
 from msgspec import inspect
 
-from kvorum.api.dynamodb import routes
-from kvorum.api.dynamodb.schema import request_types
-from kvorum.api.dynamodb.tables.operations import UNSUPPORTED_PARAMETERS
+from kvorum.dynamodb.operations import routes
+from kvorum.dynamodb.operations.schema import request_types
+from kvorum.dynamodb.operations.tables.operations import UNSUPPORTED_PARAMETERS
 
 SERVICES = {
     "dynamodb": (routes.OPERATIONS.keys() - routes.unsupported.OPERATIONS, request_types),

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status.availability import atomic_outages, unavailable_tables
-from kvorum.api.admin.status.node_states import available_members
-from kvorum.api.admin.status.region_status import regions_of
 from kvorum.cli import main
 from kvorum.cli.cluster import members
 from kvorum.cli.cluster.remove_region import lag_text
 from kvorum.errors import BadRequest, OutcomeUnknown
 from kvorum.model.cluster.lost_regions import GIVEN_UP
+from kvorum.status.availability import atomic_outages, unavailable_tables
+from kvorum.status.node_states import available_members
+from kvorum.status.region_status import regions_of
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient, SimulatedRuntime
 from kvorum.wire.messages.membership_changes import RecoverQuery

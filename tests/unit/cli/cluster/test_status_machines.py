@@ -8,12 +8,12 @@ from unittest.mock import create_autospec
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status.consumer_status import NO_CONSUMERS
 from kvorum.cli.cluster import status
 from kvorum.cli.framework.output import out
 from kvorum.client.sync_client import Client
 from kvorum.errors import NoNodeReachable
 from kvorum.model.cluster.topology import Topology
+from kvorum.status.consumer_status import NO_CONSUMERS
 from kvorum.testing import Cluster
 from kvorum.wire.messages import PeerStatus, StatusAnswer
 from tests.support.command_line import kvorum
@@ -23,7 +23,7 @@ from tests.support.machine_topologies import (
     placed_by_node,
 )
 from tests.support.mentions import assert_mentions
-from tests.unit.api.admin.status.test_fault_tolerance import ATOMIC, PLAIN
+from tests.unit.status.test_fault_tolerance import ATOMIC, PLAIN
 
 THREE = machines_topology(3, 4, ("north", "south", "west"))
 M3 = ("m3-1", "m3-2", "m3-3", "m3-4")

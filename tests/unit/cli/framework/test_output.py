@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from kvorum.api.admin.json_views import duration_text, instant_text
 from kvorum.cli.framework import output
 from kvorum.cli.framework.output import RED, Styled, out, shown, size_text
+from kvorum.status.json_views import duration_text, instant_text
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from math import ceil
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status.capacity import capacities_of
 from kvorum.errors import NoNodeReachable
 from kvorum.features.load.sizing import Sizing, size_region
+from kvorum.status.capacity import capacities_of
 from kvorum.wire.messages import NodeLoad
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology

@@ -5,12 +5,12 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from kvorum.api.admin.status.node_states import problems_of
 from kvorum.base.config import NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.simulator.faults.membership_changes import add_member, decommission
+from kvorum.status.node_states import problems_of
 from kvorum.wire.messages.membership_changes import ForgetQuery
 from tests.support.mentions import assert_mentions
 from tests.support.scripts import Stage

@@ -1,7 +1,7 @@
 """A disk whose syncs hang is reported, loses its leaderships, and fails the restart check."""
 
-from kvorum.api.admin.status.node_states import faults_of
-from kvorum.api.admin.status.restart_check import temporary_obstacles
+from kvorum.status.node_states import faults_of
+from kvorum.status.restart_check import temporary_obstacles
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
 

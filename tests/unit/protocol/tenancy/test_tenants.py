@@ -4,12 +4,12 @@ from functools import partial
 
 import pytest
 
-from kvorum.api.admin.status.node_states import problems_of
 from kvorum.errors import OVERLOADED
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, AccessLevel
 from kvorum.protocol.requests.call_limit import INITIAL_LIMIT, CallLimit
 from kvorum.protocol.tenancy.tenants import SHOWN_US
+from kvorum.status.node_states import problems_of
 from kvorum.wire.messages import ReachedLimit, Reject, Welcome
 from kvorum.wire.messages.activity import ActivityQuery
 from kvorum.wire.messages.changes import NOW, ChangesQuery, WaitQuery

@@ -11,13 +11,6 @@ import msgspec
 
 from kvorum.api.admin.data_page import item_browser
 from kvorum.api.admin.data_page.item_attributes import Attribute, attributes_of
-from kvorum.api.admin.json_views import (
-    context_from_text,
-    context_text,
-    instant_text,
-    stored_document,
-    written_text,
-)
 from kvorum.api.admin.schemas import Encoding, Key, Request, TableName, decoded, json_response
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.openapi_schemas import Bytes, bytes_document, documented
@@ -31,6 +24,13 @@ from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.status.json_views import (
+    context_from_text,
+    context_text,
+    instant_text,
+    stored_document,
+    written_text,
+)
 
 if TYPE_CHECKING:
     from kvorum.api.admin.handlers import Api

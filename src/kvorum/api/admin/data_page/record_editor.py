@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from kvorum.api.admin.data_page import element_text, item_editor
-from kvorum.api.admin.json_views import context_from_text, context_text, stored_document
 from kvorum.api.admin.schemas import (
     Encoding,
     Key,
@@ -29,6 +28,7 @@ from kvorum.client.results import live_versions, oldest_first
 from kvorum.errors import BadContext, BadRequest, Conflict
 from kvorum.model.quorum import Resolution
 from kvorum.model.table_options import LONGEST_TTL_US
+from kvorum.status.json_views import context_from_text, context_text, stored_document
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ These are dropped tables, and the storage of the DynamoDB API apart from tables 
 stream stays readable after its table has been deleted.
 
 The catalog table has both kinds of changes: consumers read the order of a stream's records from its
-changes (``api/dynamodb/streams/shard_order.py``), but nobody reads the others, such as commit
-records.
+changes (``dynamodb/operations/streams/shard_order.py``), but nobody reads the others, such as
+commit records.
 """
 
 from typing import Final

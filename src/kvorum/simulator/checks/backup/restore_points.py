@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvorum.api.dynamodb.leader_functions import decode_item
+from kvorum.dynamodb.operations.leader_functions import decode_item
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.quorum import ResolutionName

@@ -5,8 +5,8 @@ The nodes' state is used only to find out where keys are placed, and whether the
 
 from typing import Final
 
-from kvorum.api.dynamodb.store.catalog import DESCRIPTIONS_KEY
 from kvorum.base.durations import DESCRIPTION_CACHE, FREEZE_BACKLOG
+from kvorum.dynamodb.operations.store.catalog import DESCRIPTIONS_KEY
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.simulator.simulation import World

@@ -7,7 +7,7 @@ index may have still comes from the items that clients have read.
 from collections import Counter
 from collections.abc import Iterator
 
-from kvorum.api.dynamodb.leader_functions import decode_entry
+from kvorum.dynamodb.operations.leader_functions import decode_entry
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_cuts import undo_of
 from kvorum.model.dynamodb_locks import COMMIT_RECORD_PREFIX, lock_of

@@ -1,1 +1,0 @@
-"""Combines the statuses of nodes into reports, for ``kvorum status`` and the admin page."""

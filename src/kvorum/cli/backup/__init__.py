@@ -1,0 +1,1 @@
+"""The commands ``kvorum backup``, ``kvorum restore`` and ``kvorum undo``."""

@@ -1,1 +1,0 @@
-"""``kvorum dynamodb compare``, which compares two DynamoDB tables at any endpoints."""

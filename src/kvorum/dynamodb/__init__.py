@@ -1,0 +1,10 @@
+"""DynamoDB's API on kvorum, and the tools for programs that use it.
+
+- ``operations/`` implements the API on atomic tables. It is deterministic, and runs inside a node.
+- ``server/`` serves those operations over HTTP.
+- ``emulator/`` adds what only ``kvorum dynamodb`` needs: resets, faults and strict mode.
+- ``check/`` finds the bugs of a program by running its tests against the emulator.
+- ``move/`` copies and compares live tables between any two endpoints.
+
+The commands are in ``kvorum.cli.dynamodb``, and the pytest fixtures in ``kvorum.testing``.
+"""

@@ -1,0 +1,1 @@
+"""Connects the operations of the DynamoDB API to HTTP and to the server's event loop."""
