@@ -1,5 +1,5 @@
-# Alert rules for one kvorum cluster, scraped as the job "kvorum" (see prometheus.yml). The annotation
-# `runbook` names the entry in the manual that explains each alert.
+# Alert rules for one kvorum cluster, scraped as the job "kvorum" (see prometheus.yml). The manual's
+# list of alerts is generated from the annotations `description` and `action`, by `python -m scripts.reference`.
 groups:
   - name: kvorum
     rules:
@@ -31,8 +31,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "All {{ $value }} nodes of machine {{ $labels.machine }} are unreachable"
-          action: "Check the machine and the log of its service, and restart it with the same data directory."
-          runbook: docs/operate/alerts.md#kvorummachinedown
+          description: "Prometheus cannot scrape any node of a machine that has several."
+          action: "Check the machine and the log of its service, and proceed as for KvorumNodeDown."
+          runbook: docs/reference/alerts.md#kvorummachinedown
 
       - alert: KvorumNodeDown
         expr: >-
@@ -42,8 +43,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          action: "Check the node's log, and restart it with the same data directory."
-          runbook: docs/operate/alerts.md#kvorumnodedown
+          description: "Prometheus cannot scrape a node."
+          action: >-
+            If `kvorum status` shows the node as `up`, check the scrape. If you have removed the node, Prometheus
+            cannot reach its discovery URL, or has a static list of targets. Otherwise read the node's log, and
+            restart it with the same data directory. See docs/operate/failures.md#a-node-is-down.
+          runbook: docs/reference/alerts.md#kvorumnodedown
 
       - alert: KvorumTwoNodesDown
         # With three machines or more, the nodes of one machine share no partition.
@@ -54,8 +59,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} nodes are unreachable"
-          action: "Reads of some keys may fail, even if writes succeed. Run kvorum status to see which tables are affected, and restart the nodes."
-          runbook: docs/operate/alerts.md#kvorumtwonodesdown
+          description: >-
+            At least two nodes are unreachable, on different machines or in a cluster of fewer than three machines.
+            Reads of some keys may fail, even if writes succeed.
+          action: >-
+            Look for a common cause, such as a zone, a switch or a deployment, and stop any rolling restart. Start
+            the nodes. Do not remove a node that can still start, because it may have the only replicas of recent
+            writes.
+          runbook: docs/reference/alerts.md#kvorumtwonodesdown
 
       - alert: KvorumNoTargets
         # The alerts on the nodes' own metrics also work under another job name.
@@ -64,8 +75,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus knows of no kvorum node"
-          action: "No other alert can fire. Check the node in the discovery URL of prometheus.yml, or name another node there."
-          runbook: docs/operate/alerts.md#kvorumnotargets
+          description: >-
+            Prometheus has no node to scrape, so no other alert can fire. Usually it has restarted while the node in
+            its discovery URL was down.
+          action: "Start that node, or put another into the URL. See docs/operate/monitor.md#discovery."
+          runbook: docs/reference/alerts.md#kvorumnotargets
 
       - alert: KvorumTooFewNodes
         expr: min(kvorum_members{state="staying"}) < max(kvorum_copies)
@@ -73,8 +87,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A region has only {{ $value }} nodes, which is fewer than the replication factor"
-          action: "Add a node. Another failure could make tables unavailable."
-          runbook: docs/operate/alerts.md#kvorumtoofewnodes
+          description: >-
+            A region has fewer nodes than the replication factor, not counting nodes that are being removed. This is
+            expected while you remove a whole region.
+          action: >-
+            Add a node, and do not restart other nodes until it has joined. See docs/operate/cluster.md#add-a-node.
+          runbook: docs/reference/alerts.md#kvorumtoofewnodes
 
       - alert: KvorumReplicasShareMachine
         expr: max(kvorum_partitions_sharing_machine) > 0
@@ -82,8 +100,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions have several replicas on one machine"
-          action: "The loss of that machine would make tables unavailable. Run kvorum status, which says whether to add a machine or to run kvorum spread."
-          runbook: docs/operate/alerts.md#kvorumreplicassharemachine
+          description: >-
+            Some partitions have several replicas on one machine, so the loss of that machine would make tables
+            unavailable.
+          action: >-
+            If a region has fewer machines than the replication factor, for example after a force-removal, add a
+            machine. Otherwise run `kvorum spread`.
+          runbook: docs/reference/alerts.md#kvorumreplicassharemachine
 
       - alert: KvorumTakesNoWrites
         expr: count by (machine, zone) ((kvorum_writable == 0) * on (instance) group_left (machine, zone) kvorum:up)
@@ -91,8 +114,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.machine }} is refusing writes"
-          action: "Run kvorum status for the reason. Usually the disk is full or has failed, or the node's region was declared lost."
-          runbook: docs/operate/alerts.md#kvorumtakesnowrites
+          description: >-
+            A node is refusing writes. Usually its disk is full or has failed, or its region was declared lost.
+          action: "Run `kvorum status` for the reason. See docs/operate/failures.md#disks."
+          runbook: docs/reference/alerts.md#kvorumtakesnowrites
 
       # The number of connections from each machine to each other one.
       - record: kvorum:machine_connections
@@ -114,8 +139,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.machine }} is cut off from all other machines"
-          action: "Check its network and its firewall. Do not restart another machine meanwhile."
-          runbook: docs/operate/alerts.md#kvorummachinecutoff
+          description: >-
+            A machine has no connection to any other, although Prometheus reaches it and at least two others. The
+            other machines keep serving.
+          action: "Do not restart any of them. Check the machine that is cut off as for KvorumPeersApart."
+          runbook: docs/reference/alerts.md#kvorummachinecutoff
 
       - alert: KvorumPeersApart
         # A machine that is cut off, or has a node that is down, already has an alert.
@@ -132,8 +160,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.machine }} is not connected to {{ $labels.peer_machine }}"
-          action: "If both are running, check the network and the firewall between them."
-          runbook: docs/operate/alerts.md#kvorumpeersapart
+          description: >-
+            A node has no connection to another node, although Prometheus does not see that node as down.
+          action: >-
+            Check that each can reach the other's native port at the address that `kvorum status` shows. Search both
+            logs for `connect_refused` and `handshake_refused`, which give the reason.
+          runbook: docs/reference/alerts.md#kvorumpeersapart
 
       - alert: KvorumAtomicTablesDegraded
         expr: kvorum_logs_behind > 0
@@ -141,8 +173,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is catching up or cannot reach a majority in {{ $value }} Raft groups"
-          action: "Atomic and DynamoDB tables are unavailable or have less redundancy. Run kvorum status, and start any node that is down."
-          runbook: docs/operate/alerts.md#kvorumatomictablesdegraded
+          description: >-
+            A node cannot vote or reach a majority in some Raft groups, so atomic and DynamoDB tables are
+            unavailable there, or would be after another failure. The alert also fires while an owner must copy
+            stored changes from other nodes.
+          action: >-
+            Start any node that is down. If all are up, `kvorum_logs_behind` should be falling, which can take long
+            after you replace a large node or change the primary region. Do not restart other nodes until it is 0.
+          runbook: docs/reference/alerts.md#kvorumatomictablesdegraded
 
       - alert: KvorumRegionBehind
         expr: max by (region) (kvorum_region_behind_seconds) > 300
@@ -150,8 +188,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The replication lag of region {{ $labels.region }} is {{ $value | humanizeDuration }}"
-          action: "A failover could lose the writes of that period. Check that all nodes are up and that the regions can reach each other. +Inf means that the lag is unknown."
-          runbook: docs/operate/alerts.md#kvorumregionbehind
+          description: >-
+            The replication lag of a region is above 5 minutes, so a failover could lose the writes of that period.
+            +Inf means that the lag is unknown, which is expected while a new region is being filled.
+          action: >-
+            Start any node that is down in either region, and check the network between the regions. If the region
+            is permanently lost, remove it.
+          runbook: docs/reference/alerts.md#kvorumregionbehind
 
       - alert: KvorumRequestsFail
         expr: >-
@@ -161,8 +204,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests are refused or have an unknown outcome"
-          action: "Run kvorum status to find unreachable nodes and unavailable tables."
-          runbook: docs/operate/alerts.md#kvorumrequestsfail
+          description: "More than 1% of requests are refused or have an unknown outcome."
+          action: >-
+            First repair any node that `kvorum status` reports as down or refusing writes. Otherwise group
+            `kvorum_requests_total` by `instance`, `table`, `operation` and `outcome`, and read the application's
+            error messages. If one table is affected, check whether its `r` or `w` requires all replicas.
+          runbook: docs/reference/alerts.md#kvorumrequestsfail
 
       - alert: KvorumDynamoDBErrors
         expr: >-
@@ -172,8 +219,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of DynamoDB requests fail with a server error"
-          action: "Run kvorum status, and check that the primary region is reachable and has a majority of its nodes."
-          runbook: docs/operate/alerts.md#kvorumdynamodberrors
+          description: "More than 1% of DynamoDB calls fail with a 5xx status."
+          action: >-
+            Run `kvorum status` in the region that reports the errors, and look for a line that begins with
+            `Outage`. Start the nodes that are down, repair the network to the primary region, or fail over. Without
+            an outage, group `kvorum_dynamodb_requests_total` by `operation` and `error`, and check for overload.
+          runbook: docs/reference/alerts.md#kvorumdynamodberrors
 
       - alert: KvorumSlow
         expr: >-
@@ -183,8 +234,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The 99th percentile latency of {{ $labels.operation }} requests is {{ $value | humanizeDuration }}"
-          action: "Compare the event loop lag and the disk latency of the nodes. One slow node can delay requests for all keys that it stores."
-          runbook: docs/operate/alerts.md#kvorumslow
+          description: "The 99th percentile latency of an operation is above 0.5 seconds."
+          action: >-
+            See whether `kvorum status` names a slow node, or compare `kvorum_peer_latency_seconds` by `peer`. Check
+            that node's disk latency and CPU, and the `cause` of any `stalled` events in its log. `kvorum trace`
+            shows which step of a request is slow.
+          runbook: docs/reference/alerts.md#kvorumslow
 
       - alert: KvorumLoopBusy
         expr: >-
@@ -193,8 +248,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Requests wait up to {{ $value | humanizeDuration }} in the event loop of {{ $labels.instance }}"
-          action: "The node needs more CPU time than it gets. Look for a hot key with kvorum top, move other work off its machine, or add nodes."
-          runbook: docs/operate/alerts.md#kvorumloopbusy
+          description: "The 99th percentile of a node's event loop lag is above 0.1 seconds."
+          action: >-
+            If the node uses less than a full core, look for other processes, CPU limits or swapping. If `kvorum
+            status` lists it as `not compiled`, run `kvorum compile`. If only some nodes are busy, look for a hot
+            key with `kvorum top`, or for an uneven load balancer. If all are, add nodes.
+          runbook: docs/reference/alerts.md#kvorumloopbusy
 
       - alert: KvorumOverloaded
         expr: rate(kvorum_overloads_total[5m]) > 0
@@ -202,8 +261,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is refusing requests because it is overloaded"
-          action: "Clients retry only some of these requests. Look for a slow disk, a slow peer or a hot key (kvorum top), and reduce the load or add nodes."
-          runbook: docs/operate/alerts.md#kvorumoverloaded
+          description: >-
+            A node is refusing requests or connections, because it is overloaded or has reached a limit, which the
+            client's error names.
+          action: >-
+            Compare `kvorum_requests_in_flight`, `kvorum_client_connections` and `kvorum_overlay_bytes` with the
+            settings `requests_in_flight_max`, `clients_max` and `overlay_bytes_max`. A full write buffer means that
+            the disk cannot keep up, and many requests in flight point to a slow peer or too much load. Rule out a
+            hot key with `kvorum top`, and then reduce the load or add nodes. Raise a limit only if the node has
+            spare memory and CPU.
+          runbook: docs/reference/alerts.md#kvorumoverloaded
 
       - alert: KvorumSharedLimitReached
         expr: kvorum_largest_tenant_ratio > 0
@@ -211,8 +278,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has reached its limit of {{ $labels.resource }}, and {{ $labels.tenant }} holds the most"
-          action: "Check whether that application closes its clients and feeds. Smaller users are still served."
-          runbook: docs/operate/alerts.md#kvorumsharedlimitreached
+          description: "A node has reached a limit that its clients share. Smaller users are still served."
+          action: >-
+            Check whether the application that the alert names closes its clients and feeds, and restart it to
+            release them.
+          runbook: docs/reference/alerts.md#kvorumsharedlimitreached
 
       - alert: KvorumDiskFillsUp
         expr: >-
@@ -226,8 +296,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.machine }} will be full within a day or is nearly full"
-          action: "Add disk space or nodes, or drop unused tables. A node with a full disk refuses writes."
-          runbook: docs/operate/alerts.md#kvorumdiskfillsup
+          description: >-
+            A node's disk has less than 2 GiB available, its file system has less than 1 GiB free, or the trend of
+            the last 6 hours predicts that it will be full within a day.
+          action: >-
+            Start any node or region that is down, because hints and tombstones accumulate until it returns. Add
+            disk space or nodes, or drop unused tables. See docs/operate/monitor.md#disk-space.
+          runbook: docs/reference/alerts.md#kvorumdiskfillsup
 
       - alert: KvorumMoveLacksSpace
         expr: kvorum_partitions_paused > 0
@@ -235,8 +310,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no disk space for {{ $value }} incoming partitions"
+          description: >-
+            A node has no room for incoming partitions. If they replace a dead node, they lack a replica.
           action: "Start any dead node, add a node to this node's zone, enlarge its disk or delete data."
-          runbook: docs/operate/alerts.md#kvorummovelacksspace
+          runbook: docs/reference/alerts.md#kvorummovelacksspace
 
       - alert: KvorumBackupOld
         expr: time() - max(kvorum_backup_due_seconds > 0) > 0
@@ -244,8 +321,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The next complete backup is overdue by {{ $value | humanizeDuration }}"
-          action: "Check that the backup service is running, and read its log."
-          runbook: docs/operate/alerts.md#kvorumbackupold
+          description: >-
+            The last complete backup is older than twice the interval of `--every`, or than 8 days for a one-time
+            backup. For a continuous backup, the limit is twice the longest time between bases.
+          action: >-
+            Check that the backup service is running, and read its log. Common causes are a full disk, an
+            unreachable bucket, outdated node addresses and revoked credentials.
+          runbook: docs/reference/alerts.md#kvorumbackupold
 
       - alert: KvorumRestorableTimeOld
         expr: time() - max(kvorum_backup_latest_restorable_seconds) > 300
@@ -253,8 +335,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The continuous backup cannot restore the writes of the last five minutes or more"
-          action: "Check that the backup service is running. kvorum backup list shows the gap and its cause."
-          runbook: docs/operate/alerts.md#kvorumrestorabletimeold
+          description: >-
+            The latest restorable time of the continuous backup is more than five minutes old, or there is none yet.
+            A restore would lose all writes since that time.
+          action: >-
+            Check that the backup service is running, and read its log. `kvorum backup list` shows the gap and its
+            cause. If you have stopped the service for good, the alert clears after two days.
+          runbook: docs/reference/alerts.md#kvorumrestorabletimeold
 
       - alert: KvorumBackupIncomplete
         expr: max(kvorum_backup_incomplete_ended_seconds) > max(kvorum_backup_ended_seconds)
@@ -262,8 +349,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup is incomplete and may lack acknowledged writes"
-          action: "kvorum status names the regions that the backup could not read. Make a new backup when they are reachable."
-          runbook: docs/operate/alerts.md#kvorumbackupincomplete
+          description: "The last backup may lack acknowledged writes."
+          action: >-
+            `kvorum status` names the regions that the backup could not read. Make a new backup when all nodes are
+            up. See docs/operate/backup.md#incomplete-backups.
+          runbook: docs/reference/alerts.md#kvorumbackupincomplete
 
       - alert: KvorumBackupMissing
         expr: max(kvorum_backup_ended_seconds) == 0
@@ -271,8 +361,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "This cluster has never had a complete backup"
-          action: "Start the backup service. If the cluster needs no backups, remove this rule."
-          runbook: docs/operate/alerts.md#kvorumbackupmissing
+          description: "The cluster has never had a complete backup."
+          action: >-
+            Start the backup service. If the cluster needs no backups, remove this rule. See
+            docs/operate/backup.md#schedule-backups.
+          runbook: docs/reference/alerts.md#kvorumbackupmissing
 
       - alert: KvorumDiskHung
         expr: max by (machine, zone) ((kvorum_sync_hung_seconds > 0) * on (instance) group_left (machine, zone) kvorum:up)
@@ -280,8 +373,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.machine }} has finished no sync for {{ $value | humanizeDuration }}"
-          action: "Check the disk or volume. Do not restart other nodes until it works or the node has been replaced."
-          runbook: docs/operate/alerts.md#kvorumdiskhung
+          description: "A node's disk finishes no sync."
+          action: >-
+            Check the disk or volume. The node resumes by itself if the disk does. Do not restart other nodes until
+            then, or until you have replaced the disk.
+          runbook: docs/reference/alerts.md#kvorumdiskhung
 
       - alert: KvorumClockOff
         expr: max by (machine, zone) ((abs(kvorum_clock_offset_seconds) > 1) * on (instance) group_left (machine, zone) kvorum:up)
@@ -289,8 +385,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.machine }} differs from those of the other nodes by {{ $value | humanizeDuration }}"
-          action: "Fix time synchronization on that machine. Beyond max_clock_skew_ms, the node refuses to coordinate writes that depend on the clock."
-          runbook: docs/operate/alerts.md#kvorumclockoff
+          description: >-
+            A node's clock differs from those of the other nodes by more than 1 second. Beyond `max_clock_skew_ms`,
+            the node refuses to coordinate writes that depend on the clock.
+          action: "Fix time synchronization on that machine."
+          runbook: docs/reference/alerts.md#kvorumclockoff
 
       - alert: KvorumCertificateExpires
         expr: >-
@@ -300,8 +399,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.machine }} expires in {{ $value | humanizeDuration }}"
-          action: "Issue a new certificate and replace the node's file. The node loads it without a restart."
-          runbook: docs/operate/alerts.md#kvorumcertificateexpires
+          description: >-
+            A node's certificate expires in less than 14 days. After that, other nodes and clients refuse new
+            connections to it.
+          action: >-
+            If the node has its own file, run `kvorum secure node` again or renew the certificate at your own CA,
+            and replace the file. The node loads it without a restart. On Kubernetes, restart the pod instead. A
+            node that has `cluster.pem` renews its certificate every day, so search its log for
+            `certificate_not_renewed`.
+          runbook: docs/reference/alerts.md#kvorumcertificateexpires
 
       - alert: KvorumCopiesMissing
         expr: sum(kvorum_copies_missing) > 0 and sum(kvorum_copies_missing) >= sum(kvorum_copies_missing offset 1h)
@@ -309,8 +415,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partition replicas are incomplete, and that number has not fallen for an hour"
-          action: "Run kvorum status to see which node is catching up, and start any node that is down."
-          runbook: docs/operate/alerts.md#kvorumcopiesmissing
+          description: >-
+            Some partition replicas are incomplete, and their number is no lower than an hour ago. Catch-up or
+            rebalancing has stalled, or has only just begun.
+          action: >-
+            Find the receiving node in `kvorum status`. Check that it has free disk space, and that all other owners
+            are up. See docs/operate/monitor.md#transfers.
+          runbook: docs/reference/alerts.md#kvorumcopiesmissing
 
       - alert: KvorumKeepsCopies
         expr: kvorum_partitions_kept > 0
@@ -318,8 +429,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has kept {{ $value }} partitions that it no longer owns for a day"
-          action: "Rebalancing is waiting for an owner that is unreachable. Run kvorum status, and start or replace that node."
-          runbook: docs/operate/alerts.md#kvorumkeepscopies
+          description: >-
+            A node keeps partitions that it no longer owns, probably because one of their new owners is down.
+          action: >-
+            Start or replace that owner. Do not wipe the node that keeps the partitions, because it may have writes
+            that the new owners lack.
+          runbook: docs/reference/alerts.md#kvorumkeepscopies
 
       - alert: KvorumScalingHeld
         expr: max without (instance, pod) (kvorum_load_ratio_held) == 1
@@ -327,16 +442,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The load ratio has been held at 1 for 6 hours, so an autoscaler would not add nodes"
-          action: "Run kvorum status, and read the reason in the line that begins with load."
-          runbook: docs/operate/alerts.md#kvorumscalingheld
+          description: "The load ratio is held at 1, so an autoscaler cannot follow the load."
+          action: >-
+            The line `load` of `kvorum status` gives the reason. Rebalancing that makes progress needs no action.
+          runbook: docs/reference/alerts.md#kvorumscalingheld
 
       - alert: KvorumDamagedFiles
         expr: kvorum_damage_found_timestamp_seconds > 0 and time() - kvorum_damage_found_timestamp_seconds < 86400
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found that its files were damaged"
-          action: "The node refills itself from the other replicas if it can. Check its disk."
-          runbook: docs/operate/alerts.md#kvorumdamagedfiles
+          description: "A node has found damaged files in the last day."
+          action: >-
+            Check its disk, even if the node has refilled itself. See docs/operate/failures.md#damaged-files.
+          runbook: docs/reference/alerts.md#kvorumdamagedfiles
 
       - alert: KvorumDamageUnrepaired
         expr: kvorum_unrepaired_nodes > 0
@@ -344,16 +463,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} knows of a node with damaged files that cannot refill itself"
-          action: "Run kvorum status, and start the nodes that are down."
-          runbook: docs/operate/alerts.md#kvorumdamageunrepaired
+          description: "A node with damaged files cannot refill itself."
+          action: "Start the nodes that are down. See docs/operate/failures.md#if-a-refill-is-not-possible."
+          runbook: docs/reference/alerts.md#kvorumdamageunrepaired
 
       - alert: KvorumDamagedRecords
         expr: increase(kvorum_quarantined_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found corrupt records"
-          action: "The records are repaired from other replicas automatically. Check the node's disk and memory."
-          runbook: docs/operate/alerts.md#kvorumdamagedrecords
+          description: >-
+            In the last hour, a node has found records with an invalid checksum. They are repaired from the other
+            replicas automatically.
+          action: "Check the machine's kernel log, disk and memory. If the alert returns, replace the node."
+          runbook: docs/reference/alerts.md#kvorumdamagedrecords
 
       - alert: KvorumDeadLetters
         expr: max by (table, consumer) (kvorum_consumer_dead_letters) > 0
@@ -361,8 +484,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer }} has failed to handle {{ $value }} changes of {{ $labels.table }}"
-          action: "Read the errors with kvorum dead-letters list, fix their cause, and retry the changes."
-          runbook: docs/operate/alerts.md#kvorumdeadletters
+          description: "A trigger has given up on some changes."
+          action: >-
+            Read the errors with `kvorum dead-letters list`, fix their cause, and retry or discard the changes.
+          runbook: docs/reference/alerts.md#kvorumdeadletters
 
       - alert: KvorumConsumerMissesChanges
         expr: max by (table, consumer) (kvorum_consumer_lag_seconds) > scalar(min(kvorum_change_retention_seconds)) / 2
@@ -370,8 +495,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.consumer }} is about to miss changes of {{ $labels.table }}, or has missed some"
-          action: "Start or repair the consumer. If you no longer need it, run kvorum consumer drop."
-          runbook: docs/operate/alerts.md#kvorumconsumermisseschanges
+          description: "A consumer's oldest unhandled change has used up half of its retention."
+          action: >-
+            Start or repair the consumer, or run `kvorum consumer drop`. If the status says that it has lost
+            changes, reset its position. See docs/changes.md#after-a-loss-of-data.
+          runbook: docs/reference/alerts.md#kvorumconsumermisseschanges
 
       # Only NaN differs from itself.
       - alert: KvorumConsumerLagUnknown
@@ -380,8 +508,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The lag of {{ $labels.consumer }} on {{ $labels.table }} has been unknown for 6 hours"
+          description: "A consumer's lag cannot be measured, probably because the consumer has stopped."
           action: "Check that the consumer is running, because it may miss changes."
-          runbook: docs/operate/alerts.md#kvorumconsumerlagunknown
+          runbook: docs/reference/alerts.md#kvorumconsumerlagunknown
 
       - alert: KvorumInternalErrors
         expr: >-
@@ -390,13 +519,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A request or background task on {{ $labels.instance }} has run into a bug"
-          action: "The node keeps serving. Find the event internal_error in its log, and report it with its traceback."
-          runbook: docs/operate/alerts.md#kvoruminternalerrors
+          description: >-
+            In the last hour, a request or a background task has failed because of a bug in kvorum. The node needs
+            no restart.
+          action: >-
+            If the event `internal_error` names a backup or a consumer, check that it has succeeded since. Please
+            report the bug with the event `traceback`.
+          runbook: docs/reference/alerts.md#kvoruminternalerrors
 
       - alert: KvorumRestartsOften
         expr: changes(kvorum_store_starts[1h]) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in the last hour"
-          action: "Read the end of the node's log before each restart, and check for out-of-memory kills."
-          runbook: docs/operate/alerts.md#kvorumrestartsoften
+          description: "A node has restarted more than three times in an hour."
+          action: >-
+            Read its log before each restart, and check for out-of-memory kills and failed liveness probes. If the
+            log has `broken_invariant` or `uncaught`, report a bug.
+          runbook: docs/reference/alerts.md#kvorumrestartsoften

@@ -23,19 +23,10 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit_log import AUDITED, CHANGES, DROPPED_REPORT_SECONDS, AuditFile
+from kvorum.server.log_events import WARNINGS
 from kvorum.server.logging_setup import log_traceback, redact
 from kvorum.server.member_names import MemberNames
 
-WARNINGS: Final = (
-    "disk_rolled_back", "log_diverged", "identity_not_saved", "certificate_not_renewed",
-    "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",
-    "disk_hung", "damage_found", "peer_damaged",
-    "limit_reached",
-    "key_mismatch", "bad_frames", "unexpected_input", "log_refused", "store_failed",
-    "engine_full", "client_cut_off", "quarantined", "connect_refused", "node_stopping_itself",
-    "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",
-    "dynamodb_backfill_delayed", "overloaded", "internal_error", "due_rows_restored",
-)  # fmt: skip
 # At most this many events with the same name are logged per second. Further events are only
 # counted, and the count is logged with a later event.
 REPORTS_PER_SECOND: Final = 10
