@@ -56,19 +56,13 @@ nav:
       - Autoscaling: operate/autoscaling.md
       - Security: operate/security.md
       - Regions: operate/regions.md
-      - Backups: operate/backup.md
-      - Buckets and encrypted backups: operate/backup-storage.md
+      - Backup and restore: operate/backup.md
       - Upgrade and rollback: operate/upgrade.md
       - Monitoring: operate/monitor.md
       - Storage engines: operate/engines.md
-      - Operating systems: operate/systems.md
   - Handle failures:
       - Availability: operate/availability.md
-      - Alerts: operate/alerts.md
-      - Cluster status: operate/status.md
       - Troubleshooting: operate/failures.md
-      - Disaster recovery: operate/disaster-recovery.md
-      - Undo and restore: operate/restore.md
       - Failover and lost regions: operate/failover.md
   - Reference:
       - Command line: reference/cli.md
@@ -77,11 +71,11 @@ nav:
       - DynamoDB API in detail: reference/dynamodb.md
       - Moves and comparisons in detail: reference/dynamodb-move.md
       - DynamoDB checks in detail: reference/dynamodb-testing.md
-      - Failures in detail: reference/failures.md
       - Expiry and clocks: reference/expiry.md
       - Settings: reference/settings.md
       - Metrics: reference/metrics.md
       - Log events: reference/events.md
+      - Alerts: reference/alerts.md
       - Wire protocol: reference/wire.md
       - Storage formats: reference/storage.md
   - Internals:

@@ -45,7 +45,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 RELEASES = Path(__file__).parents[1] / "compatibility" / "releases"
 FAILOVER = "failover.md"
-RESTORE = "restore.md"
+RESTORE = "backup.md"
 UPGRADE = "upgrade.md"
 NEW_VERSION = "new"  # What that page calls the release to which it upgrades.
 EXAMPLE_TIME = "2026-12-20 14:31:59"

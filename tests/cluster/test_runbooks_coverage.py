@@ -9,9 +9,6 @@ from tests.support.processes.runbooks import PAGES, sections_of, steps_in
 
 # The procedures that ``Site.follow`` does not run, as patterns, each with the reason.
 NOT_FOLLOWED = {
-    "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
-    "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
-    "failures.md: Damaged files": "The node takes these steps by itself, in test_damage.py.",
     "failures.md: Damage on the only owner": "test_only_owner.py simulates these steps.",
     "failures.md: Old files that a node has kept": "test_damage.py takes these steps.",
     "failures.md: Two tables have one name": "test_hidden_tables.py runs its commands.",

@@ -67,8 +67,8 @@ def test_one_undo_repairs_exactly_the_damaged_records_while_writes_continue(tmp_
                     expected[key] = b"changed later"
                     orders.set(key, expected[key])
                 times = {"2026-12-20 14:31:59": since, "2026-12-20 14:40:00": until}
-                site.follow("restore.md", "Find the moment")
-                site.follow("restore.md", "Undo a bad write", times)
+                site.follow("backup.md", "Find the moment")
+                site.follow("backup.md", "Undo a bad write", times)
             bystanders.check()
             found = {key.decode(): record.value for key, record in orders.items()}
     assert found.items() ^ expected.items() == set()

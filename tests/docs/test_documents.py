@@ -28,6 +28,7 @@ from typing import Self
 
 import pytest
 
+from kvorum.server.log_events import MEANINGS, WARNINGS
 from scripts import site_pages
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.ports import free_port_range
@@ -241,8 +242,7 @@ PAGES_WITH_BLOCKS = {
     "docs/testing.md": 10,
     "docs/operate/backup.md": 5,
     "docs/operate/cluster.md": 1,
-    "docs/operate/monitor.md": 3,
-    "docs/operate/status.md": 3,
+    "docs/operate/monitor.md": 5,
     "docs/operate/regions.md": 9,
     "docs/reference/python.md": 4,
     "docs/reference/http.md": 16,
@@ -353,7 +353,15 @@ def test_every_log_event_is_documented() -> None:
     sources = [path.read_text() for path in (ROOT / "src").rglob("*.py") if "cli" not in path.parts]
     events = {event for source in sources for event in re.findall(calls, source)}
     assert len(events) > 30
-    assert sorted(event for event in events if f"`{event}`" not in page) == []
+    assert sorted(event for event in {*events, *WARNINGS} if f"`{event}`" not in page) == []
+
+
+def test_every_documented_log_event_occurs_in_the_source() -> None:
+    paths = [path for path in (ROOT / "src").rglob("*.py") if path.name != "log_events.py"]
+    literals = {word for path in paths for word in re.findall(r'"(\w+)"', path.read_text())}
+    events = {name for one in MEANINGS.values() for names in one for name in names.split(", ")}
+    # The failure detector derives these names from the states of a member.
+    assert events - literals <= {"member_alive", "member_suspect", "member_dead", "member_left"}
 
 
 def test_output_comparison_accepts_wildcards_and_rejects_differences() -> None:

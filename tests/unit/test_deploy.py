@@ -97,18 +97,19 @@ def test_every_alert_has_all_required_annotations() -> None:
     assert len(set(names)) == len(names) > 8
     for alert in alerts():
         assert alert["labels"]["severity"] in ("warning", "critical")
-        assert set(alert["annotations"]) == {"summary", "action", "runbook"}
+        assert set(alert["annotations"]) == {"summary", "description", "action", "runbook"}
 
 
 def test_runbook_has_exactly_one_entry_for_each_alert() -> None:
-    runbook = (OPERATE / "alerts.md").read_text()
-    entries = re.findall(r"^### (\w+)\n\n\*\*(\w+)\.\*\*", runbook, re.MULTILINE)
-    assert len(entries) == runbook.count("\n### ")
+    page = "docs/reference/alerts.md"
+    runbook = (DEPLOY.parent / page).read_text()
+    entries = re.findall(r"^## (\w+)\n\n\*\*(\w+)", runbook, re.MULTILINE)
+    assert len(entries) == runbook.count("\n## ")
     assert sorted(entries) == sorted(
         (alert["alert"], alert["labels"]["severity"].capitalize()) for alert in alerts()
     )
     for alert in alerts():
-        assert alert["annotations"]["runbook"] == f"docs/operate/alerts.md#{alert['alert'].lower()}"
+        assert alert["annotations"]["runbook"] == f"{page}#{alert['alert'].lower()}"
 
 
 @requires("promtool")

@@ -48,7 +48,7 @@ class Exemption(Enum):
 
     # A write whose acknowledged copies were all destroyed, or a Raft log that lost its majority.
     LOST_REPLICAS = Limit(
-        "operate/disaster-recovery.md#recovery-points",
+        "operate/backup.md#recovery-points",
         "Writes that had not reached the third replica are lost",
     )
     # A table, a user's change or a topology, on the nodes that have lost it with their data.
@@ -112,7 +112,7 @@ class Exemption(Enum):
     )
     # In the accident runs, an atomic key whose available owners all lack records of its partition.
     NO_COMPLETE_LEADER = Limit(
-        "reference/failures.md#a-damaged-node-in-raft-groups",
+        "operate/failures.md#if-a-refill-is-not-possible",
         "it does not lead the partitions in which it has lost records",
     )
     # The simulator gives a new disk to a node that can neither open its files nor refill itself.
@@ -194,17 +194,17 @@ class Exemption(Enum):
     )
     # A slow put that looked for a node with enough owners before it used fallback nodes.
     SEARCH_FOR_OWNERS = Limit(
-        "reference/failures.md#writes-without-enough-owners",
+        "operate/availability.md#writes-without-enough-owners",
         "it can delay a client's first write by about a second",
     )
     # A slow get that waited for a node with hints, which had just become unreachable.
     SILENT_HOLDER = Limit(
-        "reference/failures.md#which-owners-a-read-needs",
+        "operate/availability.md#which-owners-a-read-needs",
         "reads wait until it counts as down",
     )
     # A refused get whose client had a write of that key on the other side of a network partition.
     OWN_HINTED_WRITE = Limit(
-        "reference/failures.md#writes-without-enough-owners",
+        "operate/availability.md#writes-without-enough-owners",
         "its reads of that key fail rather than miss the write",
     )
     # A slow put that waited for an earlier write of its client to the same key.
@@ -229,7 +229,7 @@ class Exemption(Enum):
     )
     # A put for which only replicas with empty disks are available.
     EMPTY_REPLICAS = Limit(
-        "reference/failures.md#restarts-and-new-disks",
+        "operate/availability.md#restarts-and-new-disks",
         "A node with an empty disk accepts writes only after",
     )
 
@@ -266,7 +266,7 @@ class Exemption(Enum):
     # The backup of a healed cluster that still has corrupt records.
     BACKUP_OF_DAMAGE = Limit("operate/backup.md#incomplete-backups", "or had damaged records")
     # The writes in a brief gap at the end of a backup, which the restore has mentioned.
-    FINAL_GAP = Limit("operate/restore.md#choose-what-to-restore", "the command only prints a note")
+    FINAL_GAP = Limit("operate/backup.md#choose-what-to-restore", "the command only prints a note")
 
     # Known faults.
 

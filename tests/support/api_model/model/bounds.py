@@ -1,4 +1,4 @@
-"""How long callers may wait. ``docs/reference/failures.md`` states these bounds."""
+"""How long callers may wait. ``docs/operate/availability.md`` states these bounds."""
 
 from tests.support.api_model.model.history import SECOND
 
