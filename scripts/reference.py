@@ -14,6 +14,7 @@ from kvorum.cli.framework.help import argument_text, paragraphs_of
 from kvorum.cli.framework.parser import Parameter, parameters_of
 from kvorum.cli.framework.registry import NAMES, Command
 from kvorum.model.table_options import FIXED_AT_CREATION, OPTIONS
+from scripts.monitoring_pages import alerts_page, events_page
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"
 GENERATED_NOTICE: Final = "<!-- Made by scripts/reference.py; do not edit. -->\n"
@@ -123,7 +124,13 @@ and background work. `kvorum settings` describes them.
 
 def pages() -> dict[str, str]:
     """Return the text of every generated page, by file name."""
-    return {"cli.md": cli_page(), "settings.md": settings_page(), "metrics.md": metrics_page()}
+    return {
+        "alerts.md": f"{GENERATED_NOTICE}\n{alerts_page()}",
+        "cli.md": cli_page(),
+        "events.md": f"{GENERATED_NOTICE}\n{events_page()}",
+        "metrics.md": metrics_page(),
+        "settings.md": settings_page(),
+    }
 
 
 def cli_page() -> str:

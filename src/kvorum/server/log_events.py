@@ -129,11 +129,10 @@ MEANINGS: Final[dict[str, dict[str, str]]] = {
         ),
         "store_failed": "Storage has failed, and the node refuses writes. See `reason`.",
         "quarantined": (
-            "A record on this node is corrupt. The node repairs the record from the other "
-            "replicas."
+            "A record on this node is corrupt. The node repairs the record from the other replicas."
         ),
         "damage_found, peer_damaged": (
-            "This node, or `member`, has damaged files. See `reason`. See "
+            "This node, or `member`, has damaged files, as `reason` explains. See "
             "docs/operate/failures.md#damaged-files."
         ),
         "refill_postponed": (
@@ -236,8 +235,7 @@ MEANINGS: Final[dict[str, dict[str, str]]] = {
         "topology_learned, topology_in_force": "The node has received or applied a new topology.",
         "topology_waits": "The node must be restarted to apply a new topology.",
         "topology_refused": (
-            "The node ignored a new topology, because it was invalid or incompatible. See "
-            "`reason`."
+            "The node ignored a new topology, because it was invalid or incompatible. See `reason`."
         ),
         "topology_forked": (
             "This node and another node have different topologies with the same version number. "
