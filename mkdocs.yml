@@ -47,23 +47,18 @@ nav:
       - Import and export: import.md
       - Testing with failures: testing.md
   - Run a cluster:
-      - Production checklist: operate/production.md
-      - Three machines: operate/machines.md
+      - Going to production: operate/production.md
       - Running a cluster: operate/cluster.md
       - Deployment files: deploy/README.md
-      - Load balancers: operate/load-balancers.md
       - Kubernetes: operate/kubernetes.md
-      - Autoscaling: operate/autoscaling.md
       - Security: operate/security.md
-      - Regions: operate/regions.md
+      - Regions and failover: operate/regions.md
       - Backup and restore: operate/backup.md
       - Upgrade and rollback: operate/upgrade.md
       - Monitoring: operate/monitor.md
-      - Storage engines: operate/engines.md
   - Handle failures:
       - Availability: operate/availability.md
       - Troubleshooting: operate/failures.md
-      - Failover and lost regions: operate/failover.md
   - Reference:
       - Command line: reference/cli.md
       - Python client: reference/python.md

@@ -44,8 +44,8 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 RELEASES = Path(__file__).parents[1] / "compatibility" / "releases"
-FAILOVER = "failover.md"
 RESTORE = "backup.md"
+REGIONS = "regions.md"
 UPGRADE = "upgrade.md"
 NEW_VERSION = "new"  # What that page calls the release to which it upgrades.
 EXAMPLE_TIME = "2026-12-20 14:31:59"
@@ -229,7 +229,7 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
         site.run("kvorum user remove former")
 
     by_hand = {6: remove_user_again, 7: lambda: bystanders.configure(anew=True)}
-    site.follow(FAILOVER, "Fail over to another region", by_hand=by_hand)
+    site.follow(REGIONS, "Fail over to another region", by_hand=by_hand)
     bystanders.check(US)
     assert regions(site) == {"us": ("primary", "def")}
     with site.connect(US) as client:
@@ -240,7 +240,7 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
     with site.connect(EU, only_given=True) as client:
         wait_until(lambda: not client.status("a").writable, "a is not fenced", TIMEOUT_SECONDS)
     site.kill(*"def")  # This stands in for the firewall between the regions.
-    site.follow(FAILOVER, "Salvage writes from a fenced region")
+    site.follow(REGIONS, "Salvage writes from a fenced region")
     site.start(*"def")
     salvaged = (site.folder / "seats-eu.jsonl").read_text().splitlines()
     assert [json.loads(line)["key"] for line in salvaged] == ["12A"]
@@ -249,12 +249,12 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
         site.run(f"export KVORUM_NODES={EU} KVORUM_REGION=eu")
         bystanders.configure()
 
-    site.follow(FAILOVER, "Fail back", by_hand={5: move_clients_back})
+    site.follow(REGIONS, "Fail back", by_hand={5: move_clients_back})
     assert regions(site) == {"eu": ("primary", "ghi"), "us": ("secondary", "def")}
 
     # The new nodes in eu can serve both writes without us.
     site.kill(*"def")
-    site.follow(FAILOVER, "Remove a lost secondary region")
+    site.follow(REGIONS, "Remove a lost secondary region")
     bystanders.check()
     assert regions(site) == {"eu": ("primary", "ghi")}
     with site.connect(EU) as client:
@@ -268,9 +268,9 @@ def test_move_to_another_data_center_loses_no_write(site: Site) -> None:
     back_up(site)  # The runbook says that the folder remains usable.
     bystanders = Bystanders(site)
     with writes_survive(site, EU, US):
-        site.follow("regions.md", "Add a region")
+        site.follow(REGIONS, "Add a region")
         assert regions(site) == {"home": ("primary", "abc"), "us": ("secondary", "def")}
-        site.follow("regions.md", "Move to another data center", by_hand={4: bystanders.configure})
+        site.follow(REGIONS, "Move to another data center", by_hand={4: bystanders.configure})
         assert [site.nodes[name].wait() for name in "abc"] == [0, 0, 0]
     assert regions(site) == {"us": ("primary", "def")}
     bystanders.check(US)
@@ -301,12 +301,12 @@ def test_primary_region_is_refilled_and_then_serves_all_data_alone(site: Site) -
     site.run("rm -r /var/lib/kvorum/[abc] /etc/kvorum/topology.json")
 
     by_hand = {5: lambda: bystanders.restart_trigger(anew=True)}
-    site.follow(FAILOVER, "Refill a region that lost its disks", by_hand=by_hand)
+    site.follow(REGIONS, "Refill a region that lost its disks", by_hand=by_hand)
     assert regions(site) == {"eu": ("primary", "abc"), "us": ("secondary", "def")}
     bystanders.check()
 
     with writes_survive(site, EU, EU):
-        site.follow("regions.md", "Remove a region")
+        site.follow(REGIONS, "Remove a region")
         assert [site.nodes[name].wait() for name in "def"] == [0, 0, 0]
     assert regions(site) == {"eu": ("primary", "abc")}
     bystanders.check()

@@ -19,9 +19,12 @@ NOT_FOLLOWED = {
     "kubernetes.md: Restore a backup": "tests/kubernetes runs its commands.",
     "kubernetes.md: Replace the manifests of 0.8.0": "tests/kubernetes runs its commands.",
     "kubernetes.md: Turn on TLS": "It has no commands. tests/kubernetes changes tls.mode.",
-    "autoscaling.md: Cloud auto-scaling groups": "The tests have no cloud provider.",
+    "cluster.md: Autoscaling": "The tests have no cloud provider.",
     "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",
-    "machines.md: *": "tests/drill/test_machines.py follows them in network namespaces.",
+    "cluster.md: Set up the cluster": "tests/drill follows it in network namespaces.",
+    "cluster.md: * machine": "tests/drill follows them in network namespaces.",
+    "cluster.md: Remove a node": "tests/drill follows it in network namespaces.",
+    "cluster.md: Use more cores": "tests/drill follows it in network namespaces.",
     "monitor.md: Prometheus": "test_prometheus.py runs Prometheus with the page's configuration.",
 }
 

@@ -80,9 +80,7 @@ def wait_until_stored(site: Site, nodes: str) -> None:
 
 
 def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site: Site) -> None:
-    site.write_topology({"a": f"{A},zone=north", "b": f"{B},zone=south", "c": f"{C},zone=west"})
-    site.run("unset KVORUM_SECURE")
-    site.follow(CLUSTER, "Start the nodes", by_hand={2: site.copy_cluster_file})
+    site.create_cluster({"a": f"{A},zone=north", "b": f"{B},zone=south", "c": f"{C},zone=west"})
     site.run(WAIT_UNTIL_HEALTHY)
     write_keys(site)
     first = status(site, "a")
@@ -97,7 +95,7 @@ def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site
         site.follow("failures.md", "A node is down", machines=[0])
         assert not status(site, "a").clean_start
 
-        site.follow("engines.md", "Change the engine", machines=[0])
+        site.follow("production.md", "Change the engine", machines=[0])
         migrated = status(site, "a")
         assert (migrated.engine, migrated.start_count) == ("rocksdb", first.start_count + 3)
         wait_until_stored(site, "a")
@@ -112,9 +110,9 @@ def test_node_is_restarted_migrated_replaced_added_and_removed_without_loss(site
 
         sections = sections_of(CLUSTER)
         (move_to_zone_of_b,) = commands_in(sections["Change a node's zone or weight"])
-        leave, _force_remove = commands_in(sections["Remove a node"])
+        leave, _disable = commands_in(sections["Remove a node"])
         site.run(move_to_zone_of_b)
-        site.run(leave)
+        site.run(leave.replace("m1", "b"))
         assert site.nodes["b"].wait() == 0
         site.run(WAIT_UNTIL_HEALTHY)
         assert members(site) == set("acd")

@@ -241,7 +241,6 @@ PAGES_WITH_BLOCKS = {
     "docs/import.md": 5,
     "docs/testing.md": 10,
     "docs/operate/backup.md": 5,
-    "docs/operate/cluster.md": 1,
     "docs/operate/monitor.md": 5,
     "docs/operate/regions.md": 9,
     "docs/reference/python.md": 4,

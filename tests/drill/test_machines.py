@@ -185,7 +185,7 @@ def found_with_release(servers: Servers, source: Path) -> None:
         servers.run(f"echo 'KVORUM_OPTIONS={options}' > /etc/kvorum/{name}.env")
         servers.run(f"systemctl start kvorum@{name}")
     del servers.releases[OPERATOR]
-    servers.run(commands_in(steps_in("machines.md", SETUP)[4])[0])  # Sets the shell's variables.
+    servers.run(commands_in(steps_in("cluster.md", SETUP)[4])[0])  # Sets the shell's variables.
     servers.run("kvorum status --check m1-1 --wait 1min")
 
 
@@ -281,7 +281,7 @@ def replace_third_machine(servers: Servers, drill: Drill) -> None:
         servers.follow("Add a machine", 2)
 
     with drill.step("leave of m3", m1=CORES, m2=CORES, m4=CORES):
-        servers.follow("Decommission a machine", 2, 3, on="m3")
+        servers.follow("Remove a node", 2, 3, on="m3")
         assert servers.machines["m3"].wait() == 0
 
     with drill.step("new address of m4", m1=CORES, m2=CORES, m4=CORES):

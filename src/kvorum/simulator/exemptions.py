@@ -58,7 +58,7 @@ class Exemption(Enum):
     )
     # A write whose partition has moved to nodes without disks, which have all stopped since.
     MEMORY_ENGINE = Limit(
-        "operate/engines.md#storage-engines", "The node loses all data when it stops"
+        "operate/production.md#storage-engines", "The node loses all data when it stops"
     )
     # A key that has no intact replica left.
     CORRUPT_EVERYWHERE = Limit(
@@ -171,7 +171,7 @@ class Exemption(Enum):
     )
     # A write that asks for disks, in a cluster that has nodes with the memory engine.
     TOO_FEW_DISKS = Limit(
-        "operate/engines.md#storage-engines", "Tables must have the durability `none`"
+        "operate/production.md#storage-engines", "Tables must have the durability `none`"
     )
     # A request that fails on a node which has reached one of its limits.
     OVERLOAD = Limit(

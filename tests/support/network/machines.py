@@ -1,4 +1,4 @@
-"""The servers of ``docs/operate/machines.md``, each in its own network namespace.
+"""The servers of ``docs/operate/cluster.md``, each in its own network namespace.
 
 ``Servers.run`` takes a command as the manual shows it. Addresses and paths are replaced by those of
 the test, and ``systemctl`` runs the command of the supplied unit, with the machine's options. All
@@ -64,7 +64,7 @@ class Servers:
         return self._environment | ({"PYTHONPATH": str(release)} if release else {})
 
     def follow(
-        self, heading: str, *steps: int, on: str = "", shown: str = "m1", page: str = "machines.md"
+        self, heading: str, *steps: int, on: str = "", shown: str = "m1", page: str = "cluster.md"
     ) -> None:
         """Run steps of a page. What it shows for the machine ``shown`` is done for ``on``."""
         for number in steps:
