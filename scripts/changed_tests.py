@@ -50,7 +50,6 @@ PARAMETER_CHECKS: Final = {
     "cli/data": COMMAND_PARAMETERS,
     "cli/framework/common_options.py": COMMAND_PARAMETERS,
     "cli/framework/registry.py": COMMAND_PARAMETERS,
-    "cli/importer": COMMAND_PARAMETERS,
     "cli/backup": COMMAND_PARAMETERS,
     "client/api": PYTHON_PARAMETERS,
     "client/arguments.py": PYTHON_PARAMETERS,

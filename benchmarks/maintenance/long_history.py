@@ -33,7 +33,7 @@ from benchmarks.maintenance.synthetic_history import FILES_PER_HOUR, SyntheticHi
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.backup.continuous.base_schedule import has_outgrown
 from kvorum.backup.continuous.log_reader import StoredLog
-from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.dynamodb.native_access import run_operation
 from scripts import compiled
 
 FIGURE: Final = "recovery with a long history"

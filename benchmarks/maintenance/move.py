@@ -30,6 +30,7 @@ from rich.console import Console
 from benchmarks.harness import results
 from benchmarks.harness.clusters import Cluster, kvorum_cluster
 from benchmarks.harness.options import Build, IsCompiled, Results, Seconds
+from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move.remote.endpoint import Endpoint
 from scripts import compiled
 from tests.support.migration.imitation import ImitatedTable, Imitation
@@ -193,7 +194,9 @@ def command(
             Imitation(round_trip_ms / 1000, is_awkward=False) as aws,
             kvorum_cluster("rocksdb", None, folder, nodes, "--dynamodb", source) as cluster,
             closing(
-                Endpoint("--target", f"http://127.0.0.1:{cluster.http_ports[0]}", "any", Event())
+                Endpoint(
+                    "--target", f"http://127.0.0.1:{cluster.http_ports[0]}", "any", Event(), out
+                )
             ) as target,
         ):
             session = Session(aws, cluster, target, folder)

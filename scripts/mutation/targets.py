@@ -213,7 +213,7 @@ SAFETY: Final = {
             "unit/model/test_users.py",
             "unit/protocol/connections",
             "unit/protocol/tables/test_limits_on_calls.py",
-            "unit/protocol/tables/test_users.py",
+            "unit/protocol/tables/test_user_requests.py",
             "unit/protocol/tenancy/test_tenants.py",
         ],
     ),

@@ -23,7 +23,7 @@ import kvorum
 from kvorum.cli import main
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
-from kvorum.client.users import Right, UserChanged
+from kvorum.client.user_types import Right, UserChanged
 from kvorum.model.users import OWNER, key_of
 from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
 from kvorum.sessions import SessionTable

@@ -27,7 +27,7 @@ from kvorum.local.child_processes import LocalCluster
 from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.trigger_state import state_key
 from kvorum.server.tls.certificates import issue, new_cluster
-from kvorum.status.consumer_status import consumer_state
+from kvorum.status.consumers import consumer_state
 from kvorum.testing.dynamodb import dynamodb_node
 from kvorum.testing.processes import running
 from kvorum.triggers import DeadLetters, TriggerResult, drop_trigger, run_trigger, verify_webhook

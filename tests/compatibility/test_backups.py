@@ -19,8 +19,8 @@ from kvorum.backup.repository import Backup, BackupRepository, backups_in, check
 from kvorum.backup.restoring.restore import Restore
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
+from kvorum.backup.saved_users import Keys
 from kvorum.backup.stores.files import MARKER
-from kvorum.backup.users import Keys
 from kvorum.cli.backup.location import open_location
 from kvorum.testing import Cluster
 from tests.compatibility.make import extract

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.status.consumer_status import consumer_state
+from kvorum.status.consumers import consumer_state
 from kvorum.triggers import DeadLetters
 from kvorum.triggers.state.records import LegacyLetterRecords
 from tests.compatibility.consumers import (

@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.cli.data.export import COLUMNS, csv_line, csv_lines, record_line
-from kvorum.cli.importer.data_warnings import DataWarnings
-from kvorum.cli.importer.readers import lines_of
-from kvorum.cli.importer.row_mapping import Columns, Row, read_rows
 from kvorum.client.listing import Record
 from kvorum.client.results import Found
+from kvorum.importer.data_warnings import DataWarnings
+from kvorum.importer.readers import lines_of
+from kvorum.importer.row_mapping import Columns, Row, read_rows
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import decode_change, encode_element_write, pack_field
 from kvorum.model.records.record import Value, pack_value

@@ -4,8 +4,8 @@ from contextlib import suppress
 
 from kvorum.errors import Overloaded
 from kvorum.protocol.connections.authorization import Access
-from kvorum.protocol.tables.users import Accounts
-from kvorum.wire.messages.users import UserChange, UserList
+from kvorum.protocol.tables.user_requests import Accounts
+from kvorum.wire.messages.user_admin import UserChange, UserList
 
 SECRET = b"secret"
 

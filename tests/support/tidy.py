@@ -149,7 +149,9 @@ def _module_docstring(path: str, text: str, tree: ast.Module) -> Iterator[tuple[
 
 
 def _printing(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
-    if not path.startswith(("src/", "tests/")) or path.startswith("src/kvorum/cli/"):
+    # The fixture's load() prints what ``kvorum dynamodb --load`` prints.
+    exempt = ("src/kvorum/cli/", "src/kvorum/testing/dynamodb.py")
+    if not path.startswith(("src/", "tests/")) or path.startswith(exempt):
         return
     if "print(" not in text:
         return

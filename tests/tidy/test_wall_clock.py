@@ -6,6 +6,7 @@ from pathlib import Path
 SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
 NODE_PACKAGES = (
     "api",
+    "dynamodb/emulator",
     "dynamodb/operations",
     "dynamodb/server",
     "features",

@@ -22,7 +22,7 @@ COMPILED: Final = {
     "dynamodb/operations": "api_call leader_functions node_call node_responses part_call"
     " runtime stalls",
     "dynamodb/operations/expressions": "conditions document_paths placeholders updates",
-    "dynamodb/operations/items": "index_reads operations page_builder",
+    "dynamodb/operations/items": "index_reads page_builder single_item",
     "dynamodb/operations/schema": "numbers",
     "dynamodb/operations/store": "bulk_reads claim_batches index_maintenance pending_write"
     " table_scan work_estimate writes",
@@ -76,7 +76,9 @@ INDEPENDENT: Final = (
     "dynamodb/check/",
     "dynamodb/emulator/",
     "dynamodb/move/",
+    "dynamodb/seeds/",
     "evaluate/",
+    "importer/",
     "local/",
     "sessions/",
     "status/",

@@ -15,7 +15,7 @@ from kvorum.kubernetes.lease import Lease
 from kvorum.kubernetes.stateful_set import StatefulSet
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.replicas.actions import MAJORITY
-from kvorum.status.abilities import restrictions_of
+from kvorum.status.node_states import restrictions_of
 from kvorum.status.restart_check import temporary_obstacles
 
 # The responses after a pod was deleted by force, or its service account was uninstalled.

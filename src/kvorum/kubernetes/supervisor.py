@@ -19,6 +19,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, NotAllowed, SettingsInvalid
 from kvorum.kubernetes.api import Api, ApiError
 from kvorum.kubernetes.data_directory import DataDirectory
+from kvorum.kubernetes.declared_users import Users, apply_users
 from kvorum.kubernetes.events import Events
 from kvorum.kubernetes.founding import has_started, mark_started
 from kvorum.kubernetes.membership import reconcile
@@ -27,7 +28,6 @@ from kvorum.kubernetes.sizing import set_initial_size
 from kvorum.kubernetes.stateful_set import StatefulSet, address_of, set_name_of
 from kvorum.kubernetes.stop_gate import Termination, is_cut_off, request_restart, termination_of
 from kvorum.kubernetes.user_secrets import publish_keys
-from kvorum.kubernetes.users import Users, apply_users
 from kvorum.kubernetes.zones import should_replace, zone_of
 from kvorum.model.cluster.topology import Topology
 

@@ -16,11 +16,11 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.replicas.actions import FIRST_VOTE, LEAD, MAJORITY, REPORTED, SYNC, VOTE, WRITE
-from kvorum.status.abilities import forbids, restrictions_of
 from kvorum.status.fault_tolerance import Refusals, Tables, is_atomic, refusals_in
 from kvorum.status.network_partitions import NetworkPartitions
+from kvorum.status.node_states import forbids, restrictions_of
 from kvorum.status.read_quorums import readers_of
-from kvorum.status.region_status import is_fenced
+from kvorum.status.regions import is_fenced
 from kvorum.wire.messages import StatusAnswer
 
 

@@ -12,7 +12,6 @@ from kvorum.model.cluster.machines import names_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import TableSettings
-from kvorum.status.backup_status import restorable_of
 from kvorum.status.fault_tolerance import (
     ALL_AVAILABLE,
     Margin,
@@ -21,7 +20,7 @@ from kvorum.status.fault_tolerance import (
     margin_of,
     tables_text,
 )
-from kvorum.status.node_states import available_members
+from kvorum.status.node_states import available_members, restorable_of
 from kvorum.status.read_quorums import has_sloppy_reads, readers_of
 from kvorum.status.rebalance_progress import awaited_for_catch_up, partitions_catching_up
 

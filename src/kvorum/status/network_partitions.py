@@ -2,7 +2,7 @@
 
 Every node reports on every other, so one cut-off machine causes dozens of messages, most of them on
 healthy machines. This module reduces them to a statement about machines. A node that runs alone is
-a machine too. For network partitions between regions, see ``region_status.py``.
+a machine too. For network partitions between regions, see ``regions.py``.
 """
 
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from itertools import combinations
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.machines import Machine, machines_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.status.region_status import STARTUP_GRACE_US
+from kvorum.status.regions import STARTUP_GRACE_US
 from kvorum.wire.messages import PeerStatus, StatusAnswer
 
 

@@ -1,7 +1,10 @@
-"""Derives node states and problem messages from the nodes' statuses, and their JSON view."""
+"""Derives node states and problem messages from the nodes' statuses, and their JSON view.
+
+A node's restrictions say what it cannot do. ``protocol/health/conditions.py`` names the actions.
+"""
 
 import re
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, Literal
 
@@ -15,8 +18,6 @@ from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
 from kvorum.protocol.replicas.actions import READ, SYNC, WRITE
-from kvorum.status.abilities import restrictions_of
-from kvorum.status.backup_status import Restorable, restorable_of
 from kvorum.status.capacity import Capacity, capacities_of
 from kvorum.status.json_views import counted, duration_text
 from kvorum.status.network_partitions import NetworkPartitions
@@ -27,7 +28,7 @@ from kvorum.status.rebalance_progress import (
     partitions_catching_up,
     unresponsive_regions,
 )
-from kvorum.status.region_status import STARTUP_GRACE_US, Region, cut_off_peers, regions_of
+from kvorum.status.regions import STARTUP_GRACE_US, Region, cut_off_peers, has_partition, regions_of
 from kvorum.wire.messages import (
     LAG_UNKNOWN,
     UNEQUAL,
@@ -35,6 +36,7 @@ from kvorum.wire.messages import (
     OperationStatus,
     PeerStatus,
     RegionStatus,
+    Restriction,
     StatusAnswer,
 )
 
@@ -53,6 +55,38 @@ NOT_SHOWN: Final = (
     "restrictions",
     "timed_terms",
 )
+# A latest restorable time of this age is shown as a warning. The alert has the same limit.
+RESTORABLE_AGE_SECONDS_MAX: Final = 300
+
+
+def restrictions_of(answer: StatusAnswer, actions: int) -> list[Restriction]:
+    """Return the restrictions of a node that forbid one of the actions, in any partition."""
+    return [one for one in answer.restrictions or () if one.forbids & actions]
+
+
+def forbids(restrictions: Iterable[Restriction], actions: int, partition: int) -> bool:
+    """Return whether a node's restrictions forbid one of the actions in a partition."""
+    return any(
+        one.forbids & actions and (not one.partitions or has_partition(one.partitions, partition))
+        for one in restrictions
+    )
+
+
+class Restorable(msgspec.Struct, forbid_unknown_fields=True):
+    """What a continuous backup can restore, apart from gaps. Times are seconds since 1970."""
+
+    earliest: int
+    latest: int  # Both times are 0 if nothing can be restored yet.
+    due: int  # When ``latest`` will count as too old.
+
+
+def restorable_of(statuses: Statuses) -> Restorable | None:
+    """Return the latest period that any node knows of, or None without a continuous backup."""
+    periods = [node.restorable for node in answers_in(statuses).values() if node.restorable]
+    if not periods:
+        return None
+    period = max(periods, key=lambda each: each.latest)
+    return Restorable(period.earliest, period.latest, period.latest + RESTORABLE_AGE_SECONDS_MAX)
 
 
 def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:

@@ -21,13 +21,13 @@ from kvorum.status.availability import (
     unreadable_tables,
     unwritable_tables,
 )
-from kvorum.status.backup_status import Restorable, restorable_of
 from kvorum.status.blocked_catch_up import current_margin
 from kvorum.status.fault_tolerance import Margin, Tables
 from kvorum.status.network_partitions import NetworkPartitions
 from kvorum.status.node_states import (
     Belief,
     NodeState,
+    Restorable,
     absent_members,
     available_members,
     beliefs_document,
@@ -35,10 +35,11 @@ from kvorum.status.node_states import (
     faults_of,
     peers_behind_partitions,
     problems_of,
+    restorable_of,
     states_of,
 )
 from kvorum.status.rebalance_progress import Moves, moves_of, moves_text
-from kvorum.status.region_status import Region, connectivity_text, regions_of
+from kvorum.status.regions import Region, connectivity_text, regions_of
 from kvorum.wire.messages import StatusAnswer
 
 PROBLEMS_SHOWN = 5

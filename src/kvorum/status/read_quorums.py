@@ -16,8 +16,7 @@ from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.tables import TableSettings, option_of
 from kvorum.protocol.replicas.actions import EXACT_READ
-from kvorum.status.abilities import forbids, restrictions_of
-from kvorum.status.node_states import readable_members
+from kvorum.status.node_states import forbids, readable_members, restrictions_of
 
 # The maximum number of fallback nodes, which stand in for a partition's unreachable owners.
 FALLBACKS_MAX: Final = 3

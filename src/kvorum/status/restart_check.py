@@ -16,7 +16,6 @@ from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.replicas.actions import MAJORITY, READ_QUORUM, REPORTED
-from kvorum.status.abilities import restrictions_of
 from kvorum.status.fault_tolerance import Tables, impact_of_one_failure
 from kvorum.status.json_views import counted, duration_text
 from kvorum.status.network_partitions import NetworkPartitions
@@ -25,12 +24,12 @@ from kvorum.status.node_states import (
     damage_text,
     error_text,
     raft_problem_text,
+    restrictions_of,
     resync_text,
     rollback_text,
 )
 from kvorum.status.rebalance_progress import moves_of
-from kvorum.status.region_status import STARTUP_GRACE_US
-from kvorum.status.replication_lag import lag_into
+from kvorum.status.regions import STARTUP_GRACE_US, lag_into
 from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 # The highest replication lag at which a restart counts as safe. After each restart the lag grows

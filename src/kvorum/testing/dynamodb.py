@@ -1,8 +1,10 @@
 """One in-memory node with the DynamoDB API, behind the pytest fixture ``kvorum_dynamodb``."""
 
 import os
+import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
@@ -12,6 +14,7 @@ import msgspec
 
 from kvorum.base.build_info import started_by
 from kvorum.base.overrides import override
+from kvorum.base.terminal_text import escaped
 from kvorum.client.net.addresses import Address
 from kvorum.dynamodb.emulator.trial import Result, Selection
 from kvorum.errors import CommandFailed
@@ -67,9 +70,11 @@ class DynamoDB:
         ``parameters`` takes the place of the option ``--parameter``.
         """
         # Imported here, so that tests which load nothing start faster.
-        from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
+        from kvorum.client.sync_client import Client
+        from kvorum.dynamodb.seeds.loading import load_seeds, read_seeds
 
-        load_seeds(read_seeds(Path(folder), parameters), self.address)
+        out = _Printer()
+        load_seeds(read_seeds(Path(folder), out, parameters), partial(Client, self.address), out)
 
     def strict(self, enabled: bool = True, *, without: str | Sequence[str] = ()) -> None:
         """Switch strict mode on or off until the next reset. ``without`` omits behaviors."""
@@ -177,6 +182,22 @@ class DynamoDB:
         if response.status != 200:
             raise (ValueError if response.status < 500 else CommandFailed)(document["message"])
         return document
+
+
+class _Printer:
+    """The ``Reporter`` of ``load``. Captured output needs neither JSON nor a progress line."""
+
+    def line(self, text: str) -> None:
+        print(escaped(text))
+
+    def note(self, text: str) -> None:
+        print(escaped(text), file=sys.stderr)
+
+    def json(self, document: object) -> None: ...
+
+    def progress(self, text: str) -> None: ...
+
+    def count(self, records: int, share: float) -> None: ...
 
 
 def variables_for(endpoint_url: str) -> dict[str, str]:

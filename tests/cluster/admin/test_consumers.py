@@ -3,7 +3,7 @@
 from msgspec import to_builtins
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvorum.status.consumer_status import Consumer
+from kvorum.status.consumers import Consumer
 from kvorum.triggers import run_trigger
 from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
 from tests.support.processes.browser import open_browser

@@ -15,6 +15,7 @@ from threading import Event
 
 import pytest
 
+from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move import comparison as items
 from kvorum.dynamodb.move.remote import table as remote_table
 from kvorum.dynamodb.move.remote.endpoint import Endpoint
@@ -265,7 +266,7 @@ def test_unprocessed_keys_are_read_again_and_are_not_missing(pair, monkeypatch):
     assert pair.api.batch_get_item(RequestItems={pair.target: {"Keys": keys}})["UnprocessedKeys"]
     keys = [one | {"id": {"B": b64encode(one["id"]["B"]).decode()}} for one in keys]
     monkeypatch.setattr(remote_table._RequestSize, "items", lambda self, rate, limit: limit)
-    with closing(Endpoint("--target", pair.url, "aws", Event())) as endpoint:
+    with closing(Endpoint("--target", pair.url, "aws", Event(), out)) as endpoint:
         assert len(list(RemoteTable(endpoint, pair.target, None).get(keys))) == 45
 
 

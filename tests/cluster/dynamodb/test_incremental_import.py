@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.importer.dynamodb_items import ItemWriter
+from kvorum.importer.dynamodb_items import ItemWriter
 from tests.cluster.dynamodb.test_tools import api_at
 from tests.support import leaks
 from tests.support.command_line import kvorum

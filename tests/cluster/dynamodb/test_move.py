@@ -10,6 +10,7 @@ from threading import Event
 import pytest
 
 from kvorum.cli.dynamodb import move as command
+from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move import cutover, lease, stream, table_setup
 from kvorum.dynamodb.move.progress import PROGRESS_TABLE
 from kvorum.dynamodb.move.remote import endpoint
@@ -307,7 +308,7 @@ def test_kvorum_stores_items_that_are_older_than_an_index(pair, node):  # noqa: 
         assert api.scan(TableName="carts", IndexName="by-email")["Count"] == 1
     assert pair.run(name="compare", target=url).code == 0
     # The copier would hide a refused batch, because it then writes the items one by one.
-    with closing(endpoint.Endpoint("--target", url, "aws", Event())) as target:
+    with closing(endpoint.Endpoint("--target", url, "aws", Event(), out)) as target:
         copy = RemoteTable(target, "carts", None)
         copy.write([*map(item, range(1000, 1100))], [], lambda: None)
         assert (copy.batch_items, len([*copy.get([{"id": {"N": "1099"}}])])) == (100, 1)
@@ -345,7 +346,7 @@ def test_throttled_move_slows_down_and_finishes(pair):
 def test_new_process_writes_only_after_the_previous_one_has_stopped(pair, monkeypatch):
     monkeypatch.setattr(lease, "LEASE_SECONDS", 1000)
     with (
-        closing(endpoint.Endpoint("--target", pair.target.url, "aws", Event())) as target,
+        closing(endpoint.Endpoint("--target", pair.target.url, "aws", Event(), out)) as target,
         ThreadPoolExecutor(1) as threads,
     ):
         table_setup.create_progress_table(target)

@@ -16,8 +16,8 @@ import pytest
 
 from kvorum import Client
 from kvorum.cli.backup import dynamodb_restore
-from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.net.credentials import format_connection_url, read_ca
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.errors import BadRequest, NotAllowed
 from kvorum.local.child_processes import free_ports
 from kvorum.server.tls.certificates import new_cluster

@@ -19,7 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 import kvorum
 from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import NodePorts, free_ports
-from kvorum.status.region_status import Region, regions_of
+from kvorum.status.regions import Region, regions_of
 from tests.support.command_line import kvorum as typed
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster

@@ -24,7 +24,7 @@ from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, StatusQuery, TableAnswer, TableCreate, TableList
 from kvorum.wire.messages.changes import NOW, ChangesQuery
-from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
+from kvorum.wire.messages.user_admin import UserAnswer, UserChange, UserList
 from tests.support.fakes.dynamodb import DynamoNode, index, table
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.vectors import item, vector_index

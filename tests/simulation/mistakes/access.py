@@ -12,7 +12,7 @@ from kvorum.protocol.members.handshake import Handshakes
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.tables import pending_changes
 from kvorum.protocol.tables.table_service import Tables
-from kvorum.protocol.tables.users import Accounts
+from kvorum.protocol.tables.user_requests import Accounts
 from tests.simulation.mistakes.core import Patch, caught_by
 from tests.support.plans import draw_users
 

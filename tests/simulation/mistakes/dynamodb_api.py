@@ -4,7 +4,7 @@ from unittest.mock import ANY
 
 from msgspec.structs import replace
 
-from kvorum.dynamodb.operations.items import operations
+from kvorum.dynamodb.operations.items import single_item as operations
 from kvorum.dynamodb.operations.schema.request_types import DeleteItem
 from kvorum.dynamodb.operations.store import vector_entries
 from kvorum.dynamodb.operations.store.pending_write import PendingWrite

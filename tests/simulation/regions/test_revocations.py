@@ -5,11 +5,11 @@ Each scenario takes its expectation from the results of calls, and must catch a 
 
 import pytest
 
-from kvorum.backup import users as restored_users
+from kvorum.backup import saved_users as restored_users
 from kvorum.errors import OutcomeUnknown
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.request_handlers import RequiredRight
-from kvorum.protocol.tables.users import Accounts
+from kvorum.protocol.tables.user_requests import Accounts
 from kvorum.testing import Cluster
 from tests.simulation.mistakes.access import (
     confirms_a_revocation_without_a_majority,

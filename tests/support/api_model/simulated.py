@@ -16,9 +16,9 @@ from greenlet import getcurrent
 
 from kvorum.cli.backup.undo import command as undo_command
 from kvorum.cli.framework import common_options
-from kvorum.cli.importer import writer
 from kvorum.client.locks import renewal
 from kvorum.errors import IncompleteReadWarning, OutcomeUnknown, Overloaded, UnknownTable
+from kvorum.importer import writer
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import LONGEST_FAULT_US
 from kvorum.simulator.run import STARTUP_US, Result

@@ -18,7 +18,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.server.environment import Event
 from kvorum.server.net.fd_limits import OpenFiles
 from kvorum.server.process import RunningNode
-from kvorum.status.consumer_status import NO_CONSUMERS, ConsumerState
+from kvorum.status.consumers import NO_CONSUMERS, ConsumerState
 from tests.support.fakes.http_node import FakeTransport, FakeTurns, parse_replies
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import HttpResponse

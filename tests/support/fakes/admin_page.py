@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from kvorum.api.admin.origin_check import SECURITY_HEADERS
 from kvorum.api.admin.routes import PAGES, ROUTES
 from kvorum.base.counters import DURATION_BOUNDS, MEANINGS
-from kvorum.status.repair_status import TO_DO, WORK
+from kvorum.status.repairs import TO_DO, WORK
 
 Json = dict[str, Any]
 

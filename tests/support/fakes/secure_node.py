@@ -15,7 +15,7 @@ from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import CONTROL, FrameReader
 from kvorum.wire.messages import ROLE_CLIENT, Hello, Message
 from kvorum.wire.messages.dynamodb import DynamoQuery
-from kvorum.wire.messages.users import UserAnswer, UserChange
+from kvorum.wire.messages.user_admin import UserAnswer, UserChange
 from tests.support.fakes.http_node import Client, FakeTransport, HttpNode
 from tests.support.fakes.recording import outcome_of
 

@@ -6,8 +6,8 @@ from itertools import count
 
 from selenium.webdriver.support.select import Select
 
-from kvorum.cli.data.dynamodb_tables import new_call_id
 from kvorum.client.dynamodb import DynamoRequest, body_of
+from kvorum.dynamodb.native_access import new_call_id
 from tests.support import leaks
 from tests.support.processes.browser import open_browser
 from tests.support.processes.cluster import running_cluster

@@ -17,7 +17,7 @@ import pytest
 from kvorum import JSON
 from kvorum.cli import main
 from kvorum.cli.backup.undo import command as undo_command
-from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.simulator.plans.plan import Plan
 from kvorum.testing import Cluster
 from tests.support.command_line import connect_commands_to, kvorum

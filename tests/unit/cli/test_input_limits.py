@@ -7,11 +7,12 @@ from itertools import repeat
 import pytest
 
 from kvorum.base.bounded_input import CHUNK_BYTES, read_stream
-from kvorum.cli.importer import readers
-from kvorum.cli.local.dynamodb_seeds import read_seeds
-from kvorum.cli.local.table_files import documents
+from kvorum.cli.framework.output import out
 from kvorum.cli.main import run
+from kvorum.dynamodb.seeds import documents
+from kvorum.dynamodb.seeds.loading import read_seeds
 from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.importer import readers
 from tests.support.mentions import assert_mentions
 
 
@@ -93,7 +94,7 @@ def test_template_that_expands_exponentially_is_refused(tmp_path, monkeypatch, f
         ]
         file = tmp_path / "template.yaml"
         file.write_text("\n".join([first, *lines, end.replace("lN", f"l{levels}")]))
-        return read_seeds(file)
+        return read_seeds(file, out)
 
     assert len(read(4)) == 1
     with pytest.raises(SettingsInvalid, match="10,000 values"):
@@ -104,6 +105,6 @@ def test_only_a_parameter_that_no_template_knows_gets_a_warning(tmp_path, capsys
     declared = "Parameters: {Stage: {Default: dev}, Unused: {}}"
     (tmp_path / "a.yaml").write_text(f"{declared}\nResources: {resources('!Ref Stage')}")
     (tmp_path / "b.yaml").write_text(f"Resources: {resources('!Ref AWS::StackName')}")
-    read_seeds(tmp_path, {"stage": "test", "Unused": "1", "AWS::StackName": "shop"})
+    read_seeds(tmp_path, out, {"stage": "test", "Unused": "1", "AWS::StackName": "shop"})
     (warning,) = capsys.readouterr().err.splitlines()
     assert_mentions(warning, "stage", "AWS::StackName, Stage, Unused")

@@ -16,8 +16,8 @@ import pytest
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.creation.snapshot_cut import SnapshotCut
 from kvorum.cli.backup.undo import command as undo_command
-from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.framework import registry
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.testing import Cluster
 from tests.outages.cluster import OutageCluster
 from tests.outages.situations import THREE, THREE_MACHINES

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 import kvorum
-from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.core.session import ClientSession
 from kvorum.client.dynamodb import DynamoRequest, body_of
 from kvorum.client.follow.requests import make_drop_request, make_open_request
 from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.testing import Cluster
 from kvorum.wire.codec import decode_answer
@@ -21,7 +21,7 @@ from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 from kvorum.wire.messages.base import ChangeRequest
 from kvorum.wire.messages.dynamodb import DynamoAnswer
 from kvorum.wire.messages.union import CONTROL_TYPES
-from kvorum.wire.messages.users import UserAnswer, UserChange
+from kvorum.wire.messages.user_admin import UserAnswer, UserChange
 from tests.support.command_line import connect_commands_to
 from tests.support.command_line import kvorum as command
 from tests.support.mentions import assert_mentions

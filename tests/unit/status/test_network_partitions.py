@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.status.network_partitions import NetworkPartitions
-from kvorum.status.region_status import STARTUP_GRACE_US
+from kvorum.status.regions import STARTUP_GRACE_US
 from tests.support.fakes.recording import OneNode
 from tests.support.machine_topologies import machines_topology
 

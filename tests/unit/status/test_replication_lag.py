@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvorum.status.replication_lag import lag_into, last_lag_into
+from kvorum.status.regions import lag_into, last_lag_into
 from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology

@@ -5,7 +5,7 @@ import pytest
 from kvorum.base.thresholds import CHANGES_PAGE_BYTES, RETENTION_US
 from kvorum.errors import ChangesLost
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
-from kvorum.status.consumer_status import consumer_state
+from kvorum.status.consumers import consumer_state
 from kvorum.triggers import run_trigger
 from tests.unit.backup.test_backups import process_of
 

@@ -10,7 +10,7 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.locks.lease import Lease
 from kvorum.model.tables import DEAD_LETTERS, LEASES
 from kvorum.model.trigger_state import STATE_TABLES, state_key
-from kvorum.status.consumer_status import consumer_state
+from kvorum.status.consumers import consumer_state
 from kvorum.triggers import DeadLetters, drop_trigger, run_trigger
 from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import find_table

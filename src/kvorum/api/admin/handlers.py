@@ -44,7 +44,7 @@ from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
 from kvorum.protocol.replicas.actions import WRITE
 from kvorum.server.process import RunningNode
-from kvorum.status.consumer_status import (
+from kvorum.status.consumers import (
     NO_CONSUMERS,
     ConsumerMonitor,
     ConsumerState,
@@ -55,7 +55,7 @@ from kvorum.status.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measure
 from kvorum.status.json_views import found_document, table_document
 from kvorum.status.node_states import status_document
 from kvorum.status.overview import About, event_document, overview_document, topology_document
-from kvorum.status.repair_status import repairs_document
+from kvorum.status.repairs import repairs_document
 from kvorum.status.request_history import INTERVAL, history_document
 
 # The longest measurement of the busiest keys. It continues if the HTTP client disconnects.

@@ -58,13 +58,13 @@ from kvorum.api.http.openapi_schemas import (
     schemas_of,
 )
 from kvorum.api.http.query_string import parse_query
-from kvorum.status.consumer_status import Consumer
+from kvorum.status.consumers import Consumer
 from kvorum.status.explain import Explained
 from kvorum.status.hot_keys import KEYS_MAX, Top
 from kvorum.status.json_views import Found, Stored, Table
 from kvorum.status.node_states import SilentNode, SpeakingNode, Status
 from kvorum.status.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
-from kvorum.status.repair_status import Repairs
+from kvorum.status.repairs import Repairs
 from kvorum.status.request_history import History
 
 SCRIPT: Final = "text/javascript; charset=utf-8"

@@ -27,7 +27,7 @@ from kvorum.storage.wal_replay import WalCorrupt
 from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery, NodeCatalog
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery, LogState
-from kvorum.wire.messages.users import UserAnswer, UserList
+from kvorum.wire.messages.user_admin import UserAnswer, UserList
 
 # How long a poll waits for the logs of its nodes, and for one machine that it can do without.
 BACKLOG_TIMEOUT_US: Final = 60_000_000

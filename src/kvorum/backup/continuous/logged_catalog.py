@@ -16,7 +16,7 @@ from kvorum.model.table_registry import TableRegistry
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister, UserRegistry
 from kvorum.wire.messages.backup import NodeCatalog
-from kvorum.wire.messages.users import UserAnswer
+from kvorum.wire.messages.user_admin import UserAnswer
 
 
 class LoggedCatalog:

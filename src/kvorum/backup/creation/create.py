@@ -25,10 +25,10 @@ from kvorum.backup.formats.leaf_index import LeafIndex
 from kvorum.backup.formats.manifest import FORMAT, Manifest, atomic_table_ids
 from kvorum.backup.pruning.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.repository import Backup, BackupRepository, Clock, now_in_utc
+from kvorum.backup.saved_users import read_users
 from kvorum.backup.stores.files import UnlessFull, is_full
 from kvorum.backup.stores.location import BackupPath, delete
 from kvorum.backup.stores.pieces import remove_unused_pieces
-from kvorum.backup.users import read_users
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client

@@ -52,7 +52,7 @@ def is_named(table: BackupTable, name: str) -> bool:
 
 
 class SavedUsers(msgspec.Struct):
-    """The users of a cluster, with their rights and limits (``users.py``)."""
+    """The users of a cluster, with their rights and limits (``saved_users.py``)."""
 
     registers: list[AclRegister]
     # False if removed users are missing from the list, because the nodes ran an earlier release

@@ -25,7 +25,7 @@ from kvorum.backup.restoring.quorums import Quorums
 from kvorum.backup.restoring.record_writer import RecordWriter
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.restoring.trigger_state import with_new_table_ids
-from kvorum.backup.users import Keys, RestoredUsers, restore_users
+from kvorum.backup.saved_users import Keys, RestoredUsers, restore_users
 from kvorum.base.retry import Retry
 from kvorum.client.inspection_results import TableDescription, answers_in, describe_tables
 from kvorum.client.ops.control_requests import ControlRequest, make_create_table, make_list_tables

@@ -1,8 +1,8 @@
 """The time to live of DynamoDB tables, for the commands that recover from a wrong one."""
 
-from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.dynamodb import ItemTable
 from kvorum.client.sync_client import Client
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.dynamodb.operations.leader_functions import decode_item
 from kvorum.dynamodb.operations.store.index_maintenance import expiry_of
 

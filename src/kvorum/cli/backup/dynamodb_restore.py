@@ -16,16 +16,16 @@ from kvorum.backup.restoring.purpose import announce
 from kvorum.backup.restoring.restore import Restored
 from kvorum.backup.restoring.state import BackupState
 from kvorum.cli.backup.dynamodb_expiry import is_past_ttl
-from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.framework.output import out
-from kvorum.cli.importer.dynamodb_items import ItemWriter
-from kvorum.cli.importer.row_mapping import Row, RowValue
-from kvorum.cli.importer.writer import ClusterFailed, ImportProgress
 from kvorum.client.sync_client import Client
-from kvorum.client.users import encode_limits
+from kvorum.client.user_types import encode_limits
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.dynamodb.operations.leader_functions import json_of
 from kvorum.dynamodb.operations.store.catalog import DESCRIPTIONS_KEY, TableRecord
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTable
+from kvorum.importer.dynamodb_items import ItemWriter
+from kvorum.importer.row_mapping import Row, RowValue
+from kvorum.importer.writer import ClusterFailed, ImportProgress
 from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value

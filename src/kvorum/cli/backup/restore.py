@@ -16,8 +16,8 @@ from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.restoring.restore import Restore, Restored
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
+from kvorum.backup.saved_users import Keys, RestoredUsers, restore_users
 from kvorum.backup.stores.location import BackupPath
-from kvorum.backup.users import Keys, RestoredUsers, restore_users
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.output import (
     Source,
@@ -28,7 +28,7 @@ from kvorum.cli.backup.output import (
     warn_if_incomplete,
     warn_if_no_snapshot,
 )
-from kvorum.cli.cluster.users import connection_url
+from kvorum.cli.cluster.user_commands import connection_url
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to, utf8
 from kvorum.cli.framework.output import out, records_text
 from kvorum.cli.framework.time_arguments import BackupChoice, local_text

@@ -19,7 +19,7 @@ from kvorum.features.rebalancing.primary_region_change import is_promoting, targ
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.status.region_status import Region, regions_of
+from kvorum.status.regions import Region, regions_of
 
 
 class RegionSurvey:

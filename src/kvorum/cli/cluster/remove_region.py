@@ -16,7 +16,7 @@ from kvorum.model.cluster.lost_regions import regions_text
 from kvorum.model.cluster.regions import primary_region_of, region_from_text, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.status.json_views import duration_text
-from kvorum.status.region_status import Region, regions_of
+from kvorum.status.regions import Region, regions_of
 
 Incomplete = Annotated[
     bool,

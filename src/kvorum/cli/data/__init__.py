@@ -1,1 +1,1 @@
-"""Commands that read and write data: keys, tables, exports and backups."""
+"""Commands that read and write data: keys, tables, exports and imports."""

@@ -17,7 +17,7 @@ from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES, LEGACY_CONSUMERS
-from kvorum.status.consumer_status import (
+from kvorum.status.consumers import (
     activity_text,
     backlog_text,
     consumer_document,

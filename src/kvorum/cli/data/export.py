@@ -1,10 +1,4 @@
-"""The ``kvorum export`` command, which writes the records of a table as JSON lines or CSV.
-
-Both formats are lossless. In CSV, the last column, ``encoding``, describes any cells that are not
-plain text. For example, ``base64 value`` means that the value is base64-encoded, and ``quoted``
-means that cells that a spreadsheet would interpret as formulas are prefixed with a single quote.
-A formula that ``quoted`` does not cover, such as one after a space, is written in base64.
-"""
+"""The ``kvorum export`` command, which writes the records of a table as JSON lines or CSV."""
 
 import csv
 import gzip
@@ -12,20 +6,18 @@ import io
 import os
 import re
 import sys
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO, Final, Literal
+from typing import Annotated, Any, BinaryIO, Final
 
 import msgspec
 
 from kvorum.base.operating_system import create_private
-from kvorum.cli.data import dynamodb_tables
-from kvorum.cli.data.exported_elements import elements_in, exported_fields
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     AllowIncomplete,
@@ -47,6 +39,7 @@ from kvorum.client.ops.requests import decode_bare_value
 from kvorum.client.record_listing import PageRequest, ReadRow, RecordWalk, records_of
 from kvorum.client.results import EPOCH, oldest_first
 from kvorum.client.sync_client import Client
+from kvorum.dynamodb import native_access
 from kvorum.errors import (
     CommandFailed,
     IncompleteReadWarning,
@@ -54,24 +47,18 @@ from kvorum.errors import (
     SettingsInvalid,
     UnknownTable,
 )
+from kvorum.importer.export_format import BASE64, CELLS, CONTENT_TYPE, NEVER, QUOTED, FormatName
+from kvorum.importer.exported_elements import elements_in, exported_fields
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.status.json_views import text_document
 
-FormatName = Literal["jsonl", "csv"]
-CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbitrary bytes.
-CONTENT_TYPE: Final = "content_type"
 COLUMNS: Final = (*CELLS, CONTENT_TYPE, "expires_at", "sibling", "encoding")
 BUFFER_BYTES: Final = 256 << 10  # The size of the writes to a file.
-QUOTED: Final = "quoted"
-BASE64: Final = "base64"
-NEVER: Final = "never"  # In the column ``expires_at``.
-_ENCODING_WORDS: Final = frozenset((*CELLS, CONTENT_TYPE, BASE64, QUOTED))
 # Matches a cell that a spreadsheet would treat as a formula. Export prefixes such a cell with a
 # quote, and import removes one quote. Cells that already have leading quotes must match too, or
 # import would remove a quote that belongs to the data.
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
-_QUOTED: Final = re.compile(r"'+[=+\-@\t\r]")
 # Some spreadsheets also accept leading white space or the full-width forms of the signs. The rule
 # for quotes cannot be extended to these, because an import would then misread existing exports.
 _RARE_FORMULA: Final = re.compile(r"\s+=|\n[+\-@]|[\uff1d\uff0b\uff0d\uff20]")
@@ -130,8 +117,8 @@ def export(
                     "a DynamoDB table cannot be exported as CSV, because the attribute types "
                     "would be lost. Use --format jsonl"
                 )
-            scanned = dynamodb_tables.scan(client, items, typed_bytes(prefix))
-            lines: Iterator[bytes] = map(dynamodb_tables.item_line, scanned)
+            scanned = native_access.scan(client, items, typed_bytes(prefix))
+            lines: Iterator[bytes] = map(native_access.item_line, scanned)
         elif is_csv:
             has_default = _has_default_ttl(client, table)
             write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
@@ -359,28 +346,3 @@ def csv_line(cells: Iterable[str]) -> bytes:
     line = io.StringIO()
     csv.writer(line).writerow(cells)
     return line.getvalue().encode()
-
-
-def without_quote(cell: str) -> str:
-    """Remove the leading quote that was added to escape a spreadsheet formula, if there is one."""
-    return cell[1:] if cell[:1] == "'" and _QUOTED.match(cell) else cell
-
-
-def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
-    """Decode the cell of column ``name``, as described by the row's ``encoding`` column."""
-    words = encoding.split()
-    if words and not _ENCODING_WORDS.issuperset(words):
-        raise ValueError(
-            f"the encoding column contains {encoding!r}, but `kvorum export` never writes this "
-            "encoding"
-        )
-    if QUOTED in words:
-        cell = without_quote(cell)
-    if name not in words:
-        return cell.encode()
-    try:
-        return b64decode(cell, validate=True)
-    except ValueError:
-        raise ValueError(
-            f"{name} is not valid base64, although the encoding column says that it is base64"
-        ) from None

@@ -206,7 +206,7 @@ def get(
 def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool) -> None:
     """Print an item of a DynamoDB table. With --json, the output is that of GetItem."""
     # Imported here so that gets from native tables start faster.
-    from kvorum.cli.data.dynamodb_tables import get_item
+    from kvorum.dynamodb.native_access import get_item
 
     item = get_item(client, table, *record.keys)
     out.json({} if item is None else {"Item": item})

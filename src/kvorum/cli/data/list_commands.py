@@ -6,7 +6,6 @@ from typing import Annotated
 import msgspec
 
 from kvorum.api.http.openapi_schemas import bytes_document
-from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.data.export import record_line
 from kvorum.cli.data.key_commands import elements_text
 from kvorum.cli.framework.common_options import (
@@ -28,6 +27,7 @@ from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record
 from kvorum.client.read_caveats import ReadCaveats
 from kvorum.client.results import oldest_first
+from kvorum.dynamodb import native_access
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.client_frames import MAY_MISS
@@ -48,7 +48,7 @@ def keys(
     """
     with connect_to(nodes) as client, printed_warnings(), long_output() as write:
         if (items := dynamodb_table(client, table)) is not None:
-            table_keys = dynamodb_tables.partition_keys(client, items, typed_bytes(prefix))
+            table_keys = native_access.partition_keys(client, items, typed_bytes(prefix))
         else:
             table_keys = client.table(table).keys(
                 prefix=typed_bytes(prefix), r=r, sloppy=allow_incomplete or None
@@ -91,9 +91,9 @@ def read_range(
         first = None if start is None else typed_bytes(start)
         last = None if end is None else typed_bytes(end)
         if (items := dynamodb_table(client, table)) is not None:
-            matches = dynamodb_tables.query(client, items, typed_bytes(key), (first, last), reverse)
+            matches = native_access.query(client, items, typed_bytes(key), (first, last), reverse)
             for item in islice(matches, limit):
-                write(dynamodb_tables.item_line(item) if out.as_json else _item_line(items, item))
+                write(native_access.item_line(item) if out.as_json else _item_line(items, item))
             return
         records = client.table(table).range(
             typed_bytes(key),

@@ -2,7 +2,6 @@
 
 from typing import Annotated
 
-from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     Limit,
@@ -18,6 +17,7 @@ from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.arguments import table_id_bytes
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.sync_client import Client
+from kvorum.dynamodb import native_access
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.rate_limits import limits_text
@@ -91,7 +91,7 @@ def show(name: Name, nodes: Nodes = DEFAULT_NODES) -> None:
     """Show one table with all its settings."""
     with connect_to(nodes) as client:
         if (items := dynamodb_table(client, name)) is not None:
-            _show(client, dynamodb_tables.configure(client, items, {}))
+            _show(client, native_access.configure(client, items, {}))
         else:
             _show(client, *tables_named(client, name))
 
@@ -119,7 +119,7 @@ def set_table(
                 from kvorum.cli.backup.dynamodb_expiry import disable_ttl
 
                 disable_ttl(client, items)
-            changed = dynamodb_tables.configure(client, items, dict(limit or ()))
+            changed = native_access.configure(client, items, dict(limit or ()))
         _show(client, changed)
 
 
@@ -147,7 +147,7 @@ def drop(
     with connect_to(nodes) as client:
         if id_bytes is None and (items := dynamodb_table(client, name)) is not None:
             request = {"TableName": items.name}
-            dynamodb_tables.run_operation(client, "DeleteTable", request, writes=True)
+            native_access.run_operation(client, "DeleteTable", request, writes=True)
         else:
             client.drop_table(name, table_id=id_bytes)
     out.json({"outcome": "ok", "dropped": name})

@@ -11,7 +11,8 @@ from typing import Annotated, Final
 
 from kvorum.base.file_errors import using
 from kvorum.base.overrides import override
-from kvorum.cli.framework.common_options import directory
+from kvorum.cli.framework.common_options import connect_to, directory
+from kvorum.cli.framework.output import out
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
 from kvorum.cli.local.substitute_engine import note_substitute_engine
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
@@ -211,10 +212,10 @@ def table_loader(load: Path | None, assignments: list[str]) -> Callable[[str], N
     if load is None:
         return None
     # Imported here, so that a node without tables to load starts faster.
-    from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
+    from kvorum.dynamodb.seeds.loading import load_seeds, read_seeds
 
-    seeds = read_seeds(load, dict(assignment.split("=", 1) for assignment in assignments))
-    return partial(load_seeds, seeds)
+    seeds = read_seeds(load, out, dict(assignment.split("=", 1) for assignment in assignments))
+    return lambda nodes: load_seeds(seeds, partial(connect_to, nodes, secure=""), out)
 
 
 def _topology(data: Path | None, port: int, engine: str) -> Topology:

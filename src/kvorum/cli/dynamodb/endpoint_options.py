@@ -6,6 +6,7 @@ from importlib.util import find_spec
 from threading import Event
 from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
 
+from kvorum.cli.framework.output import out
 from kvorum.cli.framework.parser import UsageError
 from kvorum.errors import SettingsInvalid
 
@@ -53,7 +54,7 @@ def connected(options: Endpoints, stop: Event) -> Iterator[tuple["Endpoint", "En
         if bool(profile) == (options.machine_credentials == side):
             raise UsageError(f"give either --{side}-profile NAME or --machine-credentials {side}")
     with (
-        closing(Endpoint("--source", options.source, options.source_profile, stop)) as source,
-        closing(Endpoint("--target", options.target, options.target_profile, stop)) as target,
+        closing(Endpoint("--source", options.source, options.source_profile, stop, out)) as source,
+        closing(Endpoint("--target", options.target, options.target_profile, stop, out)) as target,
     ):
         yield source, target

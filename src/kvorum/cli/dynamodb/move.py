@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 from kvorum.cli.data.trigger_process import flush_each_line
 from kvorum.cli.dynamodb.endpoint_options import Endpoints, connected
+from kvorum.cli.dynamodb.move_status import Status, units_left
 from kvorum.cli.framework.error_handling import OK
 from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move import cutover
@@ -18,7 +19,6 @@ from kvorum.dynamodb.move.direction import choose_move
 from kvorum.dynamodb.move.progress import PROGRESS_TABLE, Stage
 from kvorum.dynamodb.move.remote.errors import RequestFailed, Stopped
 from kvorum.dynamodb.move.remote.table import UNLIMITED_UNITS, RemoteTable, cost_text
-from kvorum.dynamodb.move.status import Status, units_left
 from kvorum.dynamodb.move.table_move import TableMove, Threads
 from kvorum.dynamodb.move.table_setup import (
     check_definition,

@@ -18,16 +18,15 @@ from kvorum.dynamodb.check.command.changed_responses import (
     changed_response_lines,
     changed_responses,
 )
-from kvorum.dynamodb.check.command.gateway import Gateway
-from kvorum.dynamodb.check.command.lenient_tables import LenientTables
+from kvorum.dynamodb.check.command.gateway import Gateway, LenientTables
 from kvorum.dynamodb.check.command.missed_calls import missed_call_lines, read_missed_calls
 from kvorum.dynamodb.check.command.probes import Probes
 from kvorum.dynamodb.check.command.process import SHARED_DYNALITE, Settings, run_command
 from kvorum.dynamodb.check.command.worker_nodes import NO_WORKER, WorkerNodes
-from kvorum.dynamodb.check.repeated.report import finding_lines, mistake_lines, title_of
-from kvorum.dynamodb.check.repeated.table_mistakes import by_error
+from kvorum.dynamodb.check.report import finding_lines, mistake_lines, title_of
 from kvorum.dynamodb.check.strict.accepted_findings import AcceptedFindings
 from kvorum.dynamodb.check.strict.findings import counted, how_to_accept, write_document
+from kvorum.dynamodb.check.table_mistakes import by_error
 from kvorum.dynamodb.emulator.behaviors import Behavior, behaviors_named
 from kvorum.errors import CommandFailed, SettingsInvalid
 

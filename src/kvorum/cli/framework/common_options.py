@@ -253,7 +253,7 @@ def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> 
     """Return the DynamoDB table for a name such as ``dynamodb.carts``, or None for other names."""
     if not name.startswith("dynamodb."):
         return None
-    from kvorum.cli.data.dynamodb_tables import (
+    from kvorum.dynamodb.native_access import (
         find_table,  # Imported here so that other commands start faster.
     )
 

@@ -120,7 +120,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Manage tables",
         ),
         "import": Command(
-            "kvorum.cli.importer.command:import_records",
+            "kvorum.cli.data.import_files:import_records",
             "Import JSON, CSV or a DynamoDB export, replacing the existing values of the same"
             " keys.",
         ),
@@ -245,11 +245,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "user": Group(
             {
-                "add": "kvorum.cli.cluster.users:add",
-                "list": "kvorum.cli.cluster.users:list_users",
-                "set": "kvorum.cli.cluster.users:set_rights",
-                "key": "kvorum.cli.cluster.users:key",
-                "remove": "kvorum.cli.cluster.users:remove",
+                "add": "kvorum.cli.cluster.user_commands:add",
+                "list": "kvorum.cli.cluster.user_commands:list_users",
+                "set": "kvorum.cli.cluster.user_commands:set_rights",
+                "key": "kvorum.cli.cluster.user_commands:key",
+                "remove": "kvorum.cli.cluster.user_commands:remove",
             },
             "Manage users and their permissions",
         ),

@@ -18,7 +18,7 @@ from kvorum.errors import BadRequest
 from kvorum.local.child_processes import TOPOLOGY_FILE
 from kvorum.model.cluster.regions import region_name
 from kvorum.server.disk.atomic_write import write_atomically
-from kvorum.status.region_status import connectivity_text, regions_of
+from kvorum.status.regions import connectivity_text, regions_of
 
 CUT_FILE: Final = "cut"
 DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.

@@ -29,7 +29,7 @@ from kvorum.client.ops import control_requests, requests
 from kvorum.client.read_caveats import warn_of_unconfirmed_list
 from kvorum.client.results import BaseClient
 from kvorum.client.runtime.async_interface import AsyncRuntime
-from kvorum.client.users import (
+from kvorum.client.user_types import (
     User,
     UserAction,
     UserChanged,

@@ -24,7 +24,7 @@ from kvorum.client.ops import control_requests, requests
 from kvorum.client.read_caveats import warn_of_unconfirmed_list
 from kvorum.client.results import BaseClient
 from kvorum.client.runtime.interface import Runtime
-from kvorum.client.users import (
+from kvorum.client.user_types import (
     User,
     UserAction,
     UserChanged,

@@ -27,7 +27,7 @@ from kvorum.client.arguments import (
 from kvorum.client.net.addresses import Address, parse_address
 from kvorum.client.ops.requests import Request, decode_found
 from kvorum.client.results import Found
-from kvorum.client.users import encode_limits
+from kvorum.client.user_types import encode_limits
 from kvorum.errors import BadContext, KvorumError, OutcomeUnknown, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
@@ -75,7 +75,7 @@ from kvorum.wire.messages.stale_copies import (
     AsideQuery,
 )
 from kvorum.wire.messages.tracing import TraceAnswer, TraceQuery
-from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
+from kvorum.wire.messages.user_admin import UserAnswer, UserChange, UserList
 
 if TYPE_CHECKING:
     from kvorum.client.core.node_connection import NodeConnection

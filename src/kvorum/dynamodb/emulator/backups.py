@@ -7,7 +7,7 @@ why clusters do not offer these operations.
 import re
 import zlib
 from base64 import b64decode, b64encode
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta, field
@@ -23,7 +23,6 @@ from kvorum.dynamodb.emulator.records import (
     write_record,
 )
 from kvorum.dynamodb.emulator.settings_store import Settings, SettingsStore
-from kvorum.dynamodb.emulator.write_pause import WritePause
 from kvorum.dynamodb.operations import tool_operations
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import Failure, invalid
@@ -34,12 +33,49 @@ from kvorum.dynamodb.operations.schema.item_json import estimated_size
 from kvorum.dynamodb.operations.schema.request_types import Arn, Name, NamedTable, Shape
 from kvorum.dynamodb.operations.schema.request_validation import decode, table_named
 from kvorum.dynamodb.operations.store.catalog import TableRecord
-from kvorum.dynamodb.operations.tables import operations as tables
+from kvorum.dynamodb.operations.tables import control_plane
 from kvorum.dynamodb.operations.tables.unsupported import existing_table
 from kvorum.dynamodb.operations.tool_operations import LOAD_ITEMS_MAX, Restoring, TableRequest
 
 CHUNK_BYTES: Final = 256 << 10
 _ARN: Final = re.compile(r"arn:[^/]*:table/([\w.-]+/backup/\d{14}-[0-9a-f]{8})", re.ASCII)
+T = TypeVar("T")
+POLL_SECONDS: Final = 0.005
+
+
+class WritePause:
+    """Lets either writes or snapshots run.
+
+    Transactions must always pass through ``run_write``. Other writes need to do so only while
+    ``is_wanted``: one that began earlier is concurrent with the snapshot, which may include it.
+    """
+
+    def __init__(self) -> None:
+        self._snapshots = 0
+        self._writes = 0
+
+    @property
+    def is_wanted(self) -> bool:
+        return self._snapshots > 0
+
+    def run_write(self, call: ApiCall, operation: Operation) -> Steps[bytes]:
+        while self._snapshots:
+            call.api.call_limit.forget(call)  # The pause is no sign of overload.
+            yield from call.pause(POLL_SECONDS)
+        self._writes += 1
+        try:
+            return (yield from operation(call))
+        finally:
+            self._writes -= 1
+
+    def run_snapshot(self, call: ApiCall, reads: Steps[T]) -> Steps[T]:
+        self._snapshots += 1
+        try:
+            while self._writes:
+                yield from call.pause(POLL_SECONDS)
+            return (yield from reads)
+        finally:
+            self._snapshots -= 1
 
 
 class NamedBackup(Shape):
@@ -112,7 +148,7 @@ class Backups:
             if member.endswith("Override")
         }
         definition = encode(restored_definition(backup.table, name, overrides))
-        record = tables.defined_table(decode(request_types.CreateTable, definition))
+        record = control_plane.defined_table(decode(request_types.CreateTable, definition))
         chunks = yield from read_records(call, BACKUP_ITEMS_KEY, f"{backup.path}/".encode())
         if len(chunks) != backup.chunks:
             raise _not_found(request.backup_arn)  # The backup was deleted meanwhile.
@@ -132,7 +168,7 @@ class Backups:
             settings.restore = summary
 
         yield from self._settings.change(call, record.id, edit)
-        description = tables.table_description(call, record, "CREATING")
+        description = control_plane.table_description(call, record, "CREATING")
         description["RestoreSummary"] = summary | {"RestoreInProgress": True}
         return encode({"TableDescription": description})
 

@@ -13,9 +13,9 @@ from kvorum.dynamodb.emulator.item_calls import (
     WRITES,
     Document,
     read_call,
+    tables_in,
 )
 from kvorum.dynamodb.emulator.records import without_client
-from kvorum.dynamodb.emulator.selection import tables_in
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import CAPACITY_EXCEEDED, THROTTLED, Failure
 from kvorum.dynamodb.operations.items.transactions import cancelled

@@ -1,16 +1,21 @@
 """Describes a call on items in one form for all operations: the tables and keys that it uses."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import Failure, invalid
 from kvorum.dynamodb.operations.items import batch
 from kvorum.dynamodb.operations.leader_functions import json_of
+from kvorum.dynamodb.operations.partiql.parser import parse_statement
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema import request_types
 from kvorum.dynamodb.operations.schema.attribute_values import Item, checked_item
+from kvorum.dynamodb.operations.schema.request_types import BatchStatementRequest
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from kvorum.dynamodb.operations.store.catalog import DynamoTable
 from kvorum.dynamodb.operations.store.commit_records import resolve_locks
@@ -30,6 +35,11 @@ STATEMENTS: Final = ("ExecuteStatement", "BatchExecuteStatement", "ExecuteTransa
 NO_KEY: Final = (b"", b"")
 
 Document = dict[str, Any]
+# The members that contain the name or the ARN of a table, or the ARN of its stream or backup.
+NAMING_MEMBERS: Final = (
+    "TableName", "TargetTableName", "ResourceArn", "StreamArn", "ShardIterator", "BackupArn",
+)  # fmt: skip
+_TABLE_IN_ARN: Final = re.compile(r"arn:[^/]*:table/([^/]+)")
 
 
 class Part(NamedTuple):
@@ -151,3 +161,23 @@ def current_items(call: ApiCall, parts: list[Part]) -> Steps[list[bytes | None]]
         else:
             values.append(value_in(stored))
     return [value and json_of(value) for value in (yield from resolve_locks(call, values))]
+
+
+def tables_in(body: bytes) -> list[str]:
+    """Return the table of each part of a request. The list is empty if the request is malformed."""
+    try:
+        names = list(_names(msgspec.json.decode(body)))
+        return [match[1] if (match := _TABLE_IN_ARN.match(name)) else name for name in names]
+    except (msgspec.DecodeError, ValueError, RecursionError, TypeError, AttributeError, Failure):
+        return []  # The operation reports the error.
+
+
+def _names(request: dict[str, Any]) -> Iterator[str]:
+    yield from [request[member] for member in NAMING_MEMBERS if request.get(member)][:1]
+    yield from request.get("RequestItems") or ()
+    for entry in request.get("TransactItems") or ():
+        yield from [member.get("TableName") for member in entry.values() if member][:1]
+    for entry in (request, *(request.get("Statements") or request.get("TransactStatements") or ())):
+        if "Statement" in entry:
+            statement = decode(BatchStatementRequest, msgspec.json.encode(entry))
+            yield parse_statement(statement.statement, statement.parameters).table

@@ -6,7 +6,7 @@ Deployments set them in every region, and would otherwise overwrite those of the
 from collections.abc import Callable
 from functools import partial
 
-from kvorum.dynamodb.emulator.selection import tables_in
+from kvorum.dynamodb.emulator.item_calls import tables_in
 from kvorum.dynamodb.emulator.settings_store import ReplicaSettings, Settings, SettingsStore
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.leader_functions import encode
@@ -14,7 +14,7 @@ from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema import request_types
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from kvorum.dynamodb.operations.tables import recovery, tags
-from kvorum.dynamodb.operations.tables.operations import with_tags
+from kvorum.dynamodb.operations.tables.control_plane import with_tags
 from kvorum.model.users import AccessLevel
 
 # Takes the body of a request, reads or modifies the settings, and returns the response.

@@ -15,7 +15,7 @@ from kvorum.dynamodb.emulator.records import (
 from kvorum.dynamodb.emulator.settings_store import SettingsStore
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import Failure
-from kvorum.dynamodb.operations.items.operations import write_of
+from kvorum.dynamodb.operations.items.single_item import write_of
 from kvorum.dynamodb.operations.leader_functions import decode_item
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema.request_types import DeleteItem

@@ -20,7 +20,7 @@ from kvorum.dynamodb.operations.schema import request_types
 from kvorum.dynamodb.operations.schema.request_types import Name, NamedTable, Shape
 from kvorum.dynamodb.operations.schema.request_validation import decode, table_arn
 from kvorum.dynamodb.operations.store.catalog import TableRecord
-from kvorum.dynamodb.operations.tables import operations as tables
+from kvorum.dynamodb.operations.tables import control_plane
 from kvorum.dynamodb.operations.tables.unsupported import existing_table
 
 # An UpdateTable with no other members than these changes nothing but replicas.
@@ -81,18 +81,20 @@ class TableOperations:
     def _create(self, call: ApiCall) -> Steps[bytes]:
         policy = decode(CreateTable, call.body).resource_policy
         if not policy:
-            return (yield from tables.create_table(call))
+            return (yield from control_plane.create_table(call))
         check_policy(policy)
         _remove_member(call, "ResourcePolicy")
-        response = yield from tables.create_table(call)
+        response = yield from control_plane.create_table(call)
         yield from self._settings.set_policy(call, _table_id(response), policy)
         return response
 
     def _describe(self, call: ApiCall) -> Steps[bytes]:
-        return (yield from self._with_settings(call, (yield from tables.describe_table(call))))
+        return (
+            yield from self._with_settings(call, (yield from control_plane.describe_table(call)))
+        )
 
     def _delete(self, call: ApiCall) -> Steps[bytes]:
-        response = yield from tables.delete_table(call)
+        response = yield from control_plane.delete_table(call)
         yield from self._store.delete(call, _table_id(response))
         return response
 
@@ -115,14 +117,14 @@ class TableOperations:
         """Run an UpdateTable. If it only sets the deletion protection, it may be for a replica."""
         request = decode(request_types.UpdateTable, call.body)
         if msgspec.to_builtins(request).keys() != {"TableName", "DeletionProtectionEnabled"}:
-            return (yield from tables.update_table(call))
+            return (yield from control_plane.update_table(call))
         record = yield from existing_table(call, request.table_name)
 
         def protect(body: bytes, replica: ReplicaSettings) -> bytes:
             replica.is_protected = bool(request.deletion_protection_enabled)
             return _updating(call, record)
 
-        return (yield from run_in_region(self._store, tables.update_table, protect, call))
+        return (yield from run_in_region(self._store, control_plane.update_table, protect, call))
 
     def _with_settings(self, call: ApiCall, body: bytes) -> Steps[bytes]:
         """Add the replicas and the RestoreSummary to a response that describes a table."""
@@ -188,7 +190,7 @@ def _remove_member(call: ApiCall, name: str) -> Document:
 
 
 def _updating(call: ApiCall, record: TableRecord) -> bytes:
-    return encode({"TableDescription": tables.table_description(call, record, "UPDATING")})
+    return encode({"TableDescription": control_plane.table_description(call, record, "UPDATING")})
 
 
 def _table_id(response: bytes) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from kvorum.dynamodb.emulator.behaviors import Behavior
+from kvorum.protocol.environment import Environment
 
 
 class Cause(msgspec.Struct, frozen=True, order=True, forbid_unknown_fields=True):
@@ -90,3 +91,15 @@ class Trial:
             for cause, all_ in self._effects.items()
         ]
         return Result(effects, [*self._prevented], [*self._possible.values()])
+
+
+class Clock:
+    """The monotonic clock by which the behaviors of strict mode end. A trial stops it."""
+
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self.is_stopped = False
+
+    @property
+    def now(self) -> int:
+        return 0 if self.is_stopped else self._env.now

@@ -3,7 +3,7 @@
 from kvorum.dynamodb.emulator.item_calls import WRITES, Part, current_items, read_call
 from kvorum.dynamodb.emulator.records import all_tables, write_items
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
-from kvorum.dynamodb.operations.items.operations import write_of
+from kvorum.dynamodb.operations.items.single_item import write_of
 from kvorum.dynamodb.operations.leader_functions import decode_item
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema.request_types import DeleteItem, PutItem

@@ -12,8 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final, Literal, NamedTuple
 
-from kvorum.cli.framework.output import out
-from kvorum.dynamodb.move.remote.items import are_equal, canonical, has_expired
+from kvorum.dynamodb.move.remote.equality import are_equal, canonical, has_expired
 from kvorum.dynamodb.move.remote.table import RemoteTable
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 
@@ -50,6 +49,7 @@ class ItemComparison:
     def __init__(self, source: RemoteTable, target: RemoteTable, wait_seconds: float) -> None:
         self._source = source
         self._target = target
+        self._out = source.endpoint.out
         self._keys = source.keys
         self._wait_seconds = wait_seconds
         self.scanned = {"source": 0, "target": 0}
@@ -71,7 +71,7 @@ class ItemComparison:
             self.scanned[side] += len(page)
             # AWS updates this count only every few hours.
             estimate = max(self.scanned[side], scanned.item_count)
-            out.progress(f"{side}: {self.scanned[side]:,} of about {estimate:,} items")
+            self._out.progress(f"{side}: {self.scanned[side]:,} of about {estimate:,} items")
             if len(suspects) >= SUSPECTS_MAX:
                 yield from self._settle(suspects)
         yield from self._settle(suspects)
@@ -80,7 +80,7 @@ class ItemComparison:
         """Read the suspects again with growing pauses, and remove each when it is decided."""
         deadline, pause = time.monotonic() + self._wait_seconds, FIRST_PAUSE_SECONDS
         while suspects:
-            out.progress(f"reading {len(suspects):,} differing items again")
+            self._out.progress(f"reading {len(suspects):,} differing items again")
             is_last = time.monotonic() >= deadline
             identities = list(suspects)
             for start in range(0, len(identities), REREAD_ITEMS):

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move.progress import Pass, Stage
 from kvorum.dynamodb.move.remote.table import RemoteTable
 from kvorum.dynamodb.move.table_move import TableMove
@@ -28,7 +27,9 @@ def check_backup(source: RemoteTable, target: RemoteTable, without_backup: bool)
             f"{source.name} was not cut over, because it has a continuous backup in the source, "
             f"but none is known in the target. {remedy}, or pass --without-backup"
         )
-    out.note(f"{target.name}: no continuous backup is known in the target. {remedy}")
+    target.endpoint.out.note(
+        f"{target.name}: no continuous backup is known in the target. {remedy}"
+    )
 
 
 def cut_over(moves: list[TableMove], tick: Callable[[], None]) -> None:
@@ -40,7 +41,9 @@ def cut_over(moves: list[TableMove], tick: Callable[[], None]) -> None:
     while not _try_to_cut_over(moves, tick):
         if not is_reported and all(move.is_ready for move in moves):
             is_reported = True
-            out.note("the source has recent writes, so the cutover waits until they have stopped")
+            moves[0].out.note(
+                "the source has recent writes, so the cutover waits until they have stopped"
+            )
     for move in moves:
         move.save()
 

@@ -9,7 +9,7 @@ from concurrent.futures import Executor
 from typing import NamedTuple
 
 from kvorum.dynamodb.move.progress import Pass, Progress, Stage, read_progress
-from kvorum.dynamodb.move.remote.definitions import stream_of
+from kvorum.dynamodb.move.remote.equality import stream_of
 from kvorum.dynamodb.move.remote.table import RemoteTable
 from kvorum.dynamodb.move.stream import StreamGap, StreamReader
 from kvorum.dynamodb.operations.schema.attribute_values import Item

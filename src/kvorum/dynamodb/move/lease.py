@@ -10,9 +10,9 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 from uuid import uuid4
 
-from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move.progress import Progress, progress_key
-from kvorum.dynamodb.move.remote.errors import IN_DOUBT_SECONDS, RequestFailed
+from kvorum.dynamodb.move.remote.endpoint import IN_DOUBT_SECONDS
+from kvorum.dynamodb.move.remote.errors import RequestFailed
 from kvorum.errors import InUse
 
 if TYPE_CHECKING:
@@ -39,7 +39,9 @@ class Lease:
         previous = old.get("owner")
         if previous not in (None, old.get("stopped")):
             seconds = LEASE_SECONDS + IN_DOUBT_SECONDS
-            out.note(f"{self._table}: waiting up to {seconds:g} s for the previous process to stop")
+            self._target.out.note(
+                f"{self._table}: waiting up to {seconds:g} s for the previous process to stop"
+            )
             deadline = time.monotonic() + seconds
             while time.monotonic() < deadline and self._stopped_owner() != previous:
                 self._target.pause(POLL_SECONDS)

@@ -7,13 +7,12 @@ from functools import partial
 from threading import Event, Lock, Thread
 from typing import Final, NamedTuple
 
-from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move import lease
 from kvorum.dynamodb.move.direction import both_ways, saved_moves
 from kvorum.dynamodb.move.progress import Pass, Progress, Segment, Stage
 from kvorum.dynamodb.move.remote.copier import Copier
+from kvorum.dynamodb.move.remote.equality import key_text
 from kvorum.dynamodb.move.remote.errors import Stopped
-from kvorum.dynamodb.move.remote.items import key_text
 from kvorum.dynamodb.move.remote.table import GET_ITEMS_MAX, Page, RemoteTable
 from kvorum.dynamodb.move.stream import StreamGap, StreamReader, current_position
 from kvorum.dynamodb.move.table_setup import add_indexes, enable_stream, enable_time_to_live
@@ -46,6 +45,7 @@ class TableMove:
         self.name = source.name
         self.source = source
         self.target = target
+        self.out = source.endpoint.out
         self.progress = progress
         self.reader: StreamReader | None = None
         self.changes = 0  # The number of changed keys that this process has copied.
@@ -117,11 +117,11 @@ class TableMove:
                 if self.progress.stage == Stage.CUT_OVER:
                     self._end_watch(gap)
                     return
-                out.note(
+                self.out.note(
                     f"{self.name}: the stream has a gap, because {gap}. All items will be "
                     "compared and repaired"
                 )
-                out.json({"table": self.name, "event": "gap", "cause": str(gap)})
+                self.out.json({"table": self.name, "event": "gap", "cause": str(gap)})
                 if self.progress.stage != Stage.COPYING:
                     self.progress.current = Pass(Stage.COMPARING)
                 self.progress.stream = None
@@ -228,17 +228,21 @@ class TableMove:
         with self._mutex:
             self.progress.late_writes += len(keys)
             for key in keys:
-                out.json({"table": self.name, "event": "late_write", "key": key})
+                self.out.json({"table": self.name, "event": "late_write", "key": key})
             for key in keys[:LATE_WRITES_SHOWN]:
-                out.line(f"{self.name}: the old table was written, but not copied: {key_text(key)}")
+                self.out.line(
+                    f"{self.name}: the old table was written, but not copied: {key_text(key)}"
+                )
             if more := len(keys[LATE_WRITES_SHOWN:]):
-                out.line(f"{self.name}: and {more:,} more such writes; --json lists all keys")
+                self.out.line(f"{self.name}: and {more:,} more such writes; --json lists all keys")
 
     def check_way_back(self) -> bool:
         """Return whether the move in the opposite direction has begun, which ends the watch."""
         if not self.has_way_back and saved_moves(self.source, self.target).is_backward_latest:
             self.has_way_back = True
-            out.note(f"{self.name}: the way back has begun, so the old table is no longer watched")
+            self.out.note(
+                f"{self.name}: the way back has begun, so the old table is no longer watched"
+            )
         return self.has_way_back
 
     def _end_watch(self, gap: StreamGap) -> None:

@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move.progress import PROGRESS_TABLE
-from kvorum.dynamodb.move.remote.definitions import KEY, definition_of, stream_of
-from kvorum.dynamodb.move.remote.errors import NOT_FOUND, RequestFailed
+from kvorum.dynamodb.move.remote.endpoint import NOT_FOUND
+from kvorum.dynamodb.move.remote.equality import KEY, definition_of, stream_of
+from kvorum.dynamodb.move.remote.errors import RequestFailed
 from kvorum.dynamodb.move.remote.table import RemoteTable
 from kvorum.errors import SettingsInvalid
 
@@ -98,7 +98,7 @@ def check_definition(source: RemoteTable, target: RemoteTable) -> None:
         left, right = wanted.get(part), actual.get(part)
         can_be_added = right is None and part != KEY and not part.startswith("local")
         if left is None and "index" in part:
-            out.note(f"{source.name}: only the target has the {part}")
+            source.endpoint.out.note(f"{source.name}: only the target has the {part}")
         elif left != right and not can_be_added:
             raise SettingsInvalid(
                 f"{source.name} cannot be moved, because its {part} is {left or 'none'} in the "
@@ -126,7 +126,7 @@ def add_indexes(source: RemoteTable, target: RemoteTable) -> None:
             actual = _wait_until_active(target.endpoint, target.name)
             if _has_index(actual, member, index) or index.get("IndexStatus") == "DELETING":
                 continue
-            out.note(f"{target.name}: creating the index {index['IndexName']}")
+            target.endpoint.out.note(f"{target.name}: creating the index {index['IndexName']}")
             create = _index_request(index)
             units = actual.get("ProvisionedThroughput", {})
             if units.get("ReadCapacityUnits"):
@@ -149,7 +149,9 @@ def _has_index(table: Description, member: str, index: Description) -> bool:
 def enable_stream(table: RemoteTable, view_type: str) -> str:
     """Return the ARN of the table's stream. If there is none, enable one with this view type."""
     if stream_of(table.describe()) == "none":
-        out.note(f"{table.name}: enabling a stream of the type {view_type} at {table.endpoint.url}")
+        table.endpoint.out.note(
+            f"{table.name}: enabling a stream of the type {view_type} at {table.endpoint.url}"
+        )
         _wait_until_active(table.endpoint, table.name, with_indexes=False)
         specification = {"StreamEnabled": True, "StreamViewType": view_type}
         try:

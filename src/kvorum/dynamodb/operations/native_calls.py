@@ -13,7 +13,7 @@ from kvorum.dynamodb.operations.api_state import ApiState
 from kvorum.dynamodb.operations.routes import OPERATIONS
 from kvorum.dynamodb.operations.runtime import ApiRuntime, CallbackClient, Steps
 from kvorum.dynamodb.operations.store.catalog import TableRecord
-from kvorum.dynamodb.operations.streams import operations as streams
+from kvorum.dynamodb.operations.streams import consumer_calls
 from kvorum.dynamodb.operations.tables.deleted_tables import list_deleted_tables
 from kvorum.dynamodb.operations.tool_operations import DESCRIPTIONS_AT_ONCE
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadRequest, Overloaded, QuorumNotMet, Refused
@@ -25,7 +25,7 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
-NATIVE_OPERATIONS: Final = OPERATIONS | streams.OPERATIONS | tool_operations.OPERATIONS
+NATIVE_OPERATIONS: Final = OPERATIONS | consumer_calls.OPERATIONS | tool_operations.OPERATIONS
 # A callback that receives the HTTP status and the body of a response.
 OnResponse = Callable[[int, bytes], None]
 

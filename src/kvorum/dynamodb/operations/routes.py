@@ -4,14 +4,13 @@ from typing import Final
 
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import Failure
-from kvorum.dynamodb.operations.items import batch, operations, query, transactions
+from kvorum.dynamodb.operations.items import batch, query, single_item, transactions
 from kvorum.dynamodb.operations.leader_functions import encode
 from kvorum.dynamodb.operations.partiql import execute
 from kvorum.dynamodb.operations.partiql.batch import batch_execute_statement
 from kvorum.dynamodb.operations.runtime import Steps
-from kvorum.dynamodb.operations.streams import operations as streams
-from kvorum.dynamodb.operations.tables import operations as tables
-from kvorum.dynamodb.operations.tables import recovery, tags, unsupported
+from kvorum.dynamodb.operations.streams import consumer_calls
+from kvorum.dynamodb.operations.tables import control_plane, recovery, tags, unsupported
 from kvorum.dynamodb.operations.tables.alternatives import not_supported
 from kvorum.model.dynamodb_names import COPY_HEADER
 
@@ -56,20 +55,20 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"BatchExecuteStatement": batch_execute_statement,
     b"BatchGetItem": batch.batch_get_item,
     b"BatchWriteItem": batch.batch_write_item,
-    b"CreateTable": tables.create_table,
-    b"DeleteItem": operations.delete_item,
-    b"DeleteTable": tables.delete_table,
+    b"CreateTable": control_plane.create_table,
+    b"DeleteItem": single_item.delete_item,
+    b"DeleteTable": control_plane.delete_table,
     b"DescribeContinuousBackups": recovery.describe_continuous_backups,
     b"DescribeEndpoints": _describe_endpoints,
     b"DescribeLimits": _describe_limits,
-    b"DescribeTable": tables.describe_table,
-    b"DescribeTimeToLive": tables.describe_time_to_live,
+    b"DescribeTable": control_plane.describe_table,
+    b"DescribeTimeToLive": control_plane.describe_time_to_live,
     b"ExecuteStatement": execute.execute_statement,
     b"ExecuteTransaction": execute.execute_transaction,
-    b"GetItem": operations.get_item,
-    b"ListTables": tables.list_tables,
+    b"GetItem": single_item.get_item,
+    b"ListTables": control_plane.list_tables,
     b"ListTagsOfResource": tags.list_tags_of_resource,
-    b"PutItem": operations.put_item,
+    b"PutItem": single_item.put_item,
     b"Query": query.query,
     b"Scan": query.scan,
     b"SearchVectors": _search_vectors,
@@ -78,13 +77,13 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"TransactWriteItems": transactions.transact_write_items,
     b"UntagResource": tags.untag_resource,
     b"UpdateContinuousBackups": recovery.update_continuous_backups,
-    b"UpdateItem": operations.update_item,
-    b"UpdateTable": tables.update_table,
-    b"UpdateTimeToLive": tables.update_time_to_live,
+    b"UpdateItem": single_item.update_item,
+    b"UpdateTable": control_plane.update_table,
+    b"UpdateTimeToLive": control_plane.update_time_to_live,
     **unsupported.OPERATIONS,
 }
 # The operations of each service, by the prefix of the ``X-Amz-Target`` header.
 SERVICES: Final = {
     b"DynamoDB_20120810": OPERATIONS,
-    b"DynamoDBStreams_20120810": streams.OPERATIONS,
+    b"DynamoDBStreams_20120810": consumer_calls.OPERATIONS,
 }

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import Failure, invalid
-from kvorum.dynamodb.operations.items.operations import check_write, copied_write_of, write_of
+from kvorum.dynamodb.operations.items.single_item import check_write, copied_write_of, write_of
 from kvorum.dynamodb.operations.key_reports import report_writes
 from kvorum.dynamodb.operations.leader_functions import ITEM_CHANGED, TOUCH_ITEM, encode
 from kvorum.dynamodb.operations.runtime import Steps
@@ -33,8 +33,8 @@ from kvorum.dynamodb.operations.store.fences import raise_fences
 from kvorum.dynamodb.operations.store.pending_write import ItemWrite
 from kvorum.dynamodb.operations.store.writes import write_all
 from kvorum.dynamodb.operations.tables.backfill import fill_if_small
+from kvorum.dynamodb.operations.tables.control_plane import change, checked_name
 from kvorum.dynamodb.operations.tables.deleted_tables import check_name_reusable
-from kvorum.dynamodb.operations.tables.operations import change, checked_name
 from kvorum.dynamodb.operations.tables.stream_specification import with_stream
 from kvorum.dynamodb.operations.vectors.requirements import check_cluster
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name

@@ -80,7 +80,7 @@ Other modules check features that only some plans use:
 - Machines: ``machine lost``, ``one machine`` and ``crowded`` (``membership/machines.py``).
 - Consumers: ``follow`` (``workloads/follow.py`` and ``readers/lost_deliveries.py``).
 - Users: ``let in``, ``locked out``, ``impostor``, ``users differ``, ``repeated key`` and
-  ``fragile revocation`` (``requests/users.py``).
+  ``fragile revocation`` (``requests/authorization.py``).
 - Reads: ``unseen`` (``requests/read_your_writes.py``) and ``range differs``
   (``readers/ranges.py``).
 

@@ -3,7 +3,7 @@
 If a plan has users, the cluster requires authentication, and the ordinary clients log in as its
 owner. Administrators change users through any node. Test clients ("visitors") read from every node
 over long-lived connections, with every key that was ever issued and one that was not. Impostors try
-to pass as cluster members. ``checks/requests/users.py`` checks the responses.
+to pass as cluster members. ``checks/requests/authorization.py`` checks the responses.
 
 TLS itself is not simulated. Instead, the simulated network knows which host opened a connection.
 """
@@ -16,12 +16,12 @@ from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import OWNER, AccessLevel, key_of
-from kvorum.simulator.checks.requests.users import COVERING, UserChecks, UserEdit, UserKey
+from kvorum.simulator.checks.requests.authorization import COVERING, UserChecks, UserEdit, UserKey
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.workloads.key_value import SimulatedClient
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_FORWARD
-from kvorum.wire.messages.users import UserAnswer
+from kvorum.wire.messages.user_admin import UserAnswer
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World

@@ -7,7 +7,7 @@ from typing import Final
 
 from kvorum.base.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.operations.native_port import NativePort
-from kvorum.dynamodb.operations.streams.operations import ITERATOR_SECONDS
+from kvorum.dynamodb.operations.streams.consumer_calls import ITERATOR_SECONDS
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb.availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb.history import DynamoHistory

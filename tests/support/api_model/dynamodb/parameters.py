@@ -12,7 +12,7 @@ from msgspec import inspect
 
 from kvorum.dynamodb.operations import routes
 from kvorum.dynamodb.operations.schema import request_types
-from kvorum.dynamodb.operations.tables.operations import UNSUPPORTED_PARAMETERS
+from kvorum.dynamodb.operations.tables.control_plane import UNSUPPORTED_PARAMETERS
 
 SERVICES = {
     "dynamodb": (routes.OPERATIONS.keys() - routes.unsupported.OPERATIONS, request_types),

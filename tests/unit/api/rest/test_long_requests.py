@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.model.users import OWNER, AccessLevel
 from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT
-from kvorum.wire.messages.users import UserChange
+from kvorum.wire.messages.user_admin import UserChange
 from tests.support.fakes.http_node import code_of, request
 from tests.support.fakes.secure_node import SecureNode, basic
 

@@ -18,7 +18,7 @@ from kvorum.errors import BadRequest, OutcomeUnknown
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.status.availability import atomic_outages, unavailable_tables
 from kvorum.status.node_states import available_members
-from kvorum.status.region_status import regions_of
+from kvorum.status.regions import regions_of
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient, SimulatedRuntime
 from kvorum.wire.messages.membership_changes import RecoverQuery

@@ -9,7 +9,7 @@ import pytest
 from kvorum.cli.cluster.members import remove, topology
 from kvorum.cli.cluster.remove_region import declare_lost_and_report
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
-from kvorum.status.region_status import STARTUP_GRACE_US
+from kvorum.status.regions import STARTUP_GRACE_US
 from kvorum.wire.messages import StatusAnswer
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology

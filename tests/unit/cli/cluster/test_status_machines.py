@@ -13,7 +13,7 @@ from kvorum.cli.framework.output import out
 from kvorum.client.sync_client import Client
 from kvorum.errors import NoNodeReachable
 from kvorum.model.cluster.topology import Topology
-from kvorum.status.consumer_status import NO_CONSUMERS
+from kvorum.status.consumers import NO_CONSUMERS
 from kvorum.testing import Cluster
 from kvorum.wire.messages import PeerStatus, StatusAnswer
 from tests.support.command_line import kvorum

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.cli.importer import writer
+from kvorum.importer import writer
 from tests.support.command_line import Terminal
 from tests.support.mentions import assert_mentions
 

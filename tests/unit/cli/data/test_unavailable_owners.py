@@ -65,7 +65,7 @@ def test_commands_fail_without_an_owner(
     cluster, terminal, monkeypatch, resolution, commands, option
 ):
     owners = lose_owners(cluster, terminal, resolution, option)
-    monkeypatch.setattr("kvorum.cli.importer.writer.TRANSIENT_ERRORS", ())  # Do not retry.
+    monkeypatch.setattr("kvorum.importer.writer.TRANSIENT_ERRORS", ())  # Do not retry.
     for command in commands:
         feed(monkeypatch, b"k\n")
         assert run(terminal, command) == 1, command

@@ -7,11 +7,6 @@ from typing import Any, cast
 
 import pytest
 
-from kvorum.cli.importer import writer
-from kvorum.cli.importer.readers import BadRow
-from kvorum.cli.importer.resume_point import CountedFile, ResumePoint
-from kvorum.cli.importer.row_mapping import Row, RowValue
-from kvorum.cli.importer.writer import GROUP_ROWS, STEP_BYTES, WINDOW, ImportProgress, RowWriter
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
     CommandFailed,
@@ -25,6 +20,11 @@ from kvorum.errors import (
     TooLarge,
     UnknownTable,
 )
+from kvorum.importer import writer
+from kvorum.importer.readers import BadRow
+from kvorum.importer.resume_point import CountedFile, ResumePoint
+from kvorum.importer.row_mapping import Row, RowValue
+from kvorum.importer.writer import GROUP_ROWS, STEP_BYTES, WINDOW, ImportProgress, RowWriter
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 

@@ -72,7 +72,7 @@ class Scene:
 def scene(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
     monkeypatch.setattr(common_options, "Client", lambda *given, **named: cluster.client())
     # The importer skips the rows that have expired by its own clock.
-    monkeypatch.setattr("kvorum.cli.importer.writer.time_ns", lambda: 0)
+    monkeypatch.setattr("kvorum.importer.writer.time_ns", lambda: 0)
     return Scene(cluster.client(), tmp_path)
 
 

@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 from msgspec.structs import astuple
 
-from kvorum.cli.data.export import COLUMNS, FormatName, csv_line, csv_lines, record_line
-from kvorum.cli.importer.data_warnings import DataWarnings
-from kvorum.cli.importer.readers import BadRow, lines_of
-from kvorum.cli.importer.row_mapping import Columns, Row, RowValue, choose_columns, read_rows
+from kvorum.cli.data.export import COLUMNS, csv_line, csv_lines, record_line
 from kvorum.client.listing import Record
 from kvorum.client.results import Found
 from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.importer.data_warnings import DataWarnings
+from kvorum.importer.export_format import FormatName
+from kvorum.importer.readers import BadRow, lines_of
+from kvorum.importer.row_mapping import Columns, Row, RowValue, choose_columns, read_rows
 from kvorum.model.records.record import Value, pack_value
 from kvorum.wire.client_frames import FOUND
 from tests.support.mentions import assert_mentions

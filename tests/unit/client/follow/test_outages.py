@@ -9,7 +9,7 @@ import pytest
 
 import kvorum
 from kvorum import TEXT, Client, QuorumNotMet, UnknownTable
-from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.dynamodb import SimulatedApiRuntime
 from kvorum.testing import Cluster

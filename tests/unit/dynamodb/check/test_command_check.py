@@ -9,7 +9,7 @@ import pytest
 from kvorum.dynamodb.check.command.calls import is_test
 from kvorum.dynamodb.check.command.changed_responses import changed_responses
 from kvorum.dynamodb.check.command.forwarding import Request, Response
-from kvorum.dynamodb.check.command.lenient_tables import LenientTables
+from kvorum.dynamodb.check.command.gateway import LenientTables
 from kvorum.dynamodb.check.command.probes import Probes
 from kvorum.dynamodb.check.command.script_functions import function_at
 from kvorum.dynamodb.check.command.verdicts import Use, document_of, judge_calls, unjudged_calls

@@ -5,7 +5,7 @@ import json
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb.check.repeated.table_mistakes import corrected
+from kvorum.dynamodb.check.table_mistakes import corrected
 from tests.support.fakes.emulator import EmulatorNode
 
 UNITS = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}

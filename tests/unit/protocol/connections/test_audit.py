@@ -15,7 +15,7 @@ from kvorum.wire.messages.backup import RESTORE, UNDO, CopyQuery, HashesQuery
 from kvorum.wire.messages.backup_log import LogQuery
 from kvorum.wire.messages.membership_changes import MemberChange
 from kvorum.wire.messages.stale_copies import AsideDiscard
-from kvorum.wire.messages.users import UserChange
+from kvorum.wire.messages.user_admin import UserChange
 from tests.support.fakes.dynamodb import table
 from tests.support.fakes.secure_node import SecureNode, basic, login
 

@@ -10,7 +10,7 @@ from kvorum.errors import NOT_ALLOWED
 from kvorum.model.users import OWNER, AccessLevel, key_of, proof_of
 from kvorum.server.tls.certificates import new_cluster, rotated
 from kvorum.wire.messages import Reject
-from kvorum.wire.messages.users import UserAnswer, UserChange
+from kvorum.wire.messages.user_admin import UserAnswer, UserChange
 from tests.support.fakes.secure_node import CERTIFICATE, SALT, SECRET, SecureNode
 
 NEW = b"new secret"

@@ -22,7 +22,7 @@ from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.record_pages import RecordPageQuery
 from kvorum.wire.messages.tracing import TraceQuery
-from kvorum.wire.messages.users import UserChange
+from kvorum.wire.messages.user_admin import UserChange
 from tests.support.fakes.dynamodb import table
 from tests.support.fakes.http_node import request
 from tests.support.fakes.secure_node import SecureNode, basic

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvorum.client.users import decode_users
+from kvorum.client.user_types import decode_users
 from kvorum.errors import BAD_REQUEST, THROTTLED
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.rate_limits import BYTES, REQUESTS, WORK
@@ -15,7 +15,7 @@ from kvorum.wire.messages.changes import OLDEST, ChangesQuery
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.record_pages import RecordPageQuery
-from kvorum.wire.messages.users import UserList
+from kvorum.wire.messages.user_admin import UserList
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.fakes.secure_node import SecureNode, basic
 

@@ -27,7 +27,7 @@ from kvorum.protocol.background.share import FULL_SHARE
 from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.server.process import RunningNode
-from kvorum.status.consumer_status import Consumer, ConsumerState, consumer_document
+from kvorum.status.consumers import Consumer, ConsumerState, consumer_document
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.triggers.backlog import TRIGGER
 from kvorum.wire.messages import StatusAnswer

@@ -11,11 +11,11 @@ from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.base.overrides import override
 from kvorum.cli.backup.dynamodb_expiry import is_past_ttl
-from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.framework.output import shown
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of
 from kvorum.client.ops.requests import Request
 from kvorum.client.sync_client import Client
+from kvorum.dynamodb.native_access import new_call_id, run_operation
 from kvorum.dynamodb.operations.errors import Failure
 from kvorum.dynamodb.operations.leader_functions import (
     decode_item,

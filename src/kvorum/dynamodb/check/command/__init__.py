@@ -1,10 +1,9 @@
 """``kvorum dynamodb run`` and ``kvorum dynamodb check``, which run a test command of any language.
 
-``process.py`` starts the command, and makes Node.js load ``preload.cjs``, with the help of
-``node_launcher.py``. All of the command's DynamoDB requests reach ``gateway.py``, which forwards
-them to the node of their test worker (``worker_nodes.py``) over a connection of ``forwarding.py``.
-In Node.js, ``redirection.cjs`` ensures that, and ``missed_calls.py`` reports the exceptions.
-``lenient_tables.py`` corrects the invalid tables of tests.
+``process.py`` starts the command, and makes Node.js load ``preload.cjs``. All of the command's
+DynamoDB requests reach ``gateway.py``, which forwards them to the node of their test worker
+(``worker_nodes.py``) over a connection of ``forwarding.py``. In Node.js, ``redirection.cjs``
+ensures that, and ``missed_calls.py`` reports the exceptions.
 
 A check runs the command only once, and cannot see its tests. It therefore cannot prove a finding
 by repeating a test, as ``--kvorum-check`` does, and must not use a behavior that fails a correct

@@ -12,7 +12,7 @@ from urllib.parse import unquote
 import msgspec
 
 from kvorum.dynamodb.check.command.forwarding import Document, Request
-from kvorum.dynamodb.check.repeated.report import GENERATED
+from kvorum.dynamodb.check.report import GENERATED
 from kvorum.dynamodb.check.strict.call_sites import Line
 from kvorum.dynamodb.emulator.behaviors import Behavior
 from kvorum.dynamodb.emulator.item_calls import BATCHES, PAGES

@@ -1,9 +1,14 @@
-"""The endpoint of a test command, which forwards each request to the node of its test worker."""
+"""The endpoint of a test command, which forwards each request to the node of its test worker.
+
+The gateway also applies ``check/table_mistakes.py`` to the tables that the tests create. A run and
+a check must accept the same tables, because users compare their results.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http.client import HTTPException
 from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 from socketserver import ThreadingTCPServer
 from threading import Thread
 from typing import Any, Final
@@ -11,9 +16,10 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.base.overrides import override
+from kvorum.dynamodb.check.command.calls import call_of
 from kvorum.dynamodb.check.command.forwarding import Connection, Request, Response, Send, end_to_end
-from kvorum.dynamodb.check.command.lenient_tables import LenientTables
 from kvorum.dynamodb.check.command.worker_nodes import NO_WORKER, WorkerNodes
+from kvorum.dynamodb.check.table_mistakes import TableMistake, corrected
 from kvorum.errors import InUse, KvorumError
 
 HOST: Final = "127.0.0.1"
@@ -23,6 +29,28 @@ STOP_POLL_SECONDS: Final = 0.05
 
 # Responds to a DynamoDB request of a worker, with the help of a function that reaches its node.
 Interceptor = Callable[[Request, str, Send], Response]
+
+
+class LenientTables:
+    """``correct`` may be called from any thread."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self.mistakes: list[TableMistake] = []
+
+    def correct(self, request: Request) -> Request:
+        if request.operation != "CreateTable":
+            return request
+        try:
+            call = call_of(request, {}, self._root)
+        except msgspec.DecodeError:
+            return request  # The header with the lines is not that of the preload.
+        # A call without a line may be a test's own. The program's mistakes must fail as in AWS.
+        if call.lines and not call.is_exempt:
+            return request
+        body, mistakes = corrected(request.body)
+        self.mistakes.extend(mistakes)
+        return request._replace(body=body)
 
 
 class Gateway(ThreadingTCPServer):

@@ -50,7 +50,7 @@ const { spawnSync } = childProcess;
 
 // ---- Child processes
 
-// The launcher of node_launcher.py must come first, also after a package manager has changed PATH.
+// The launcher of process.py must come first, also after a package manager has changed PATH.
 function withLauncher(folders) {
   const others = folders.split(path.delimiter).filter((one) => one !== settings.launcher_folder);
   return [settings.launcher_folder, ...others].join(path.delimiter);
@@ -231,7 +231,7 @@ function stackHeader(frames) {
   return { [STACK_HEADER]: encodeURIComponent(JSON.stringify(frames.map((frame) => frame.line))) };
 }
 
-// Without a check, only lenient_tables.py needs to know whether a test has made a call.
+// Without a check, only LenientTables needs to know whether a test has made a call.
 function needsLines(operation) {
   return settings.is_check || String(operation).includes("CreateTable");
 }

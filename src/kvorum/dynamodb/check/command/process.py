@@ -2,17 +2,17 @@
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import Final, NamedTuple
 
 from kvorum.base.operating_system import is_in_foreground
-from kvorum.dynamodb.check.command.node_launcher import write_launcher
 from kvorum.errors import SettingsInvalid
 from kvorum.testing.dynamodb import UNSET_VARIABLES, variables_for
 
@@ -23,6 +23,35 @@ SETTINGS_VARIABLE: Final = "KVORUM_TEST_COMMAND"
 SAVED_VARIABLES: Final = "KVORUM_TEST_SAVED"
 # ``preload.cjs`` creates this file in the folder if a dynalite server cannot get a node of its own.
 SHARED_DYNALITE: Final = "shared-dynalite"
+# Unlike dash, Bash passes on variables with names such as INPUT_TABLE-NAME. With -p, it runs no
+# startup file and imports no functions.
+BASH: Final = Path("/bin/bash")
+# The launcher removes its own folder from PATH, because a version manager's ``node`` may search
+# PATH too, and the two would start each other forever. ``preload.cjs`` adds the folder again.
+SCRIPT: Final = """#!{shell}
+if [ -z "${marker}" ]; then
+{exports}
+fi
+case $NODE_OPTIONS in
+    *{option}*) ;;
+    *) export NODE_OPTIONS={option}" $NODE_OPTIONS" ;;
+esac
+kvorum_folder={folder}
+PATH=:$PATH:
+while :; do
+    case $PATH in
+        *:"$kvorum_folder":*) PATH=${{PATH%%:"$kvorum_folder":*}}:${{PATH#*:"$kvorum_folder":}} ;;
+        *) break ;;
+    esac
+done
+PATH=${{PATH#:}}
+PATH=${{PATH%:}}
+if [ "$(command -v node)" -ef "$0" ]; then
+    echo "kvorum: cannot find Node.js, because PATH has another name for $kvorum_folder" >&2
+    exit 127
+fi
+exec node "$@"
+"""
 
 
 class Settings(NamedTuple):
@@ -71,3 +100,25 @@ def _environment(settings: Settings) -> dict[str, str]:
             variables[SAVED_VARIABLES] = json.dumps(saved)
     variables["NODE_OPTIONS"] = f"{preload} {variables.get('NODE_OPTIONS', '')}".strip()
     return variables | own
+
+
+def write_launcher(folder: Path, option: str, variables: Mapping[str, str], marker: str) -> None:
+    """Create ``folder`` with the launcher, which adds ``option`` to ``NODE_OPTIONS``.
+
+    If the variable ``marker`` is missing, the launcher also sets those ``variables`` that are.
+
+    A script may replace ``NODE_OPTIONS``, and turbo drops the variables that it does not know, but
+    both keep ``PATH``. The launcher runs whichever ``node`` is next in ``PATH`` at that time, so
+    version managers keep working.
+    """
+    exports = "\n".join(
+        f'    [ -n "${{{name}+set}}" ] || export {name}={shlex.quote(value)}'
+        for name, value in variables.items()
+    )
+    quoted = {"option": shlex.quote(option), "folder": shlex.quote(str(folder))}
+    folder.mkdir()
+    launcher = folder / "node"
+    shell = f"{BASH} -p" if BASH.exists() else "/bin/sh"
+    script = SCRIPT.format(shell=shell, marker=marker, exports=exports, **quoted)
+    launcher.write_text(script, encoding="utf-8")
+    launcher.chmod(0o755)

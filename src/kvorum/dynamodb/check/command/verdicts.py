@@ -18,8 +18,8 @@ from kvorum.dynamodb.check.command.calls import (
 )
 from kvorum.dynamodb.check.command.probes import UNPROCESSED
 from kvorum.dynamodb.check.command.script_functions import function_at
-from kvorum.dynamodb.check.repeated.partial_results import Evidence, Handling, Level, Rest, level_of
-from kvorum.dynamodb.check.repeated.report import GENERATED
+from kvorum.dynamodb.check.partial_results import Evidence, Handling, Level, Rest, level_of
+from kvorum.dynamodb.check.report import GENERATED
 from kvorum.dynamodb.check.strict.call_sites import Line
 from kvorum.dynamodb.check.strict.findings import Finding, FindingList
 from kvorum.dynamodb.emulator.behaviors import Behavior

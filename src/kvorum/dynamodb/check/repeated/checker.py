@@ -10,12 +10,12 @@ from typing import Any, Final
 
 import pytest
 
+from kvorum.dynamodb.check.partial_results import Handling, Observation, neglects_in
 from kvorum.dynamodb.check.repeated.hidden_runs import HiddenRun
 from kvorum.dynamodb.check.repeated.page_keys import KeyUse, PageKeys
-from kvorum.dynamodb.check.repeated.partial_results import Handling, Observation, neglects_in
 from kvorum.dynamodb.check.repeated.proof import Knowledge, Proof, Prover, Run, Verdict
-from kvorum.dynamodb.check.repeated.report import Failure
 from kvorum.dynamodb.check.repeated.summary import CheckOutcome
+from kvorum.dynamodb.check.report import Failure
 from kvorum.dynamodb.check.strict.call_sites import PACKAGE_FOLDERS, CallSite, Line
 from kvorum.dynamodb.check.strict.findings import Finding, Place
 from kvorum.dynamodb.check.strict.request_labels import RequestLabels

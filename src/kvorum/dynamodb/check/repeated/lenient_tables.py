@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from kvorum.dynamodb.check.repeated.table_mistakes import TableMistake, corrected
 from kvorum.dynamodb.check.strict.call_sites import CallSites
 from kvorum.dynamodb.check.strict.call_stacks import CallStacks
+from kvorum.dynamodb.check.table_mistakes import TableMistake, corrected
 from kvorum.testing.botocore_requests import intercept
 
 

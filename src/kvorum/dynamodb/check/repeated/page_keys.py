@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 import pytest
 
 from kvorum.base.overrides import override
-from kvorum.dynamodb.check.repeated.partial_results import Evidence, Observation
+from kvorum.dynamodb.check.partial_results import Evidence, Observation
 from kvorum.dynamodb.check.strict.call_sites import SDKS, CallSite, Line
 from kvorum.dynamodb.check.strict.call_stacks import PAGINATORS as PAGE_ITERATORS
 from kvorum.dynamodb.emulator.behaviors import Behavior

@@ -10,7 +10,7 @@ from typing import Any, Final, TypedDict
 import pytest
 
 from kvorum.dynamodb.check.repeated.proof import Conclusion
-from kvorum.dynamodb.check.repeated.report import (
+from kvorum.dynamodb.check.report import (
     Failure,
     failure_lines,
     finding_lines,
@@ -19,7 +19,6 @@ from kvorum.dynamodb.check.repeated.report import (
     names_of_tests,
     title_of,
 )
-from kvorum.dynamodb.check.repeated.table_mistakes import TableMistake, by_error
 from kvorum.dynamodb.check.strict.findings import (
     Finding,
     FindingList,
@@ -28,6 +27,7 @@ from kvorum.dynamodb.check.strict.findings import (
     how_to_accept,
     write_document,
 )
+from kvorum.dynamodb.check.table_mistakes import TableMistake, by_error
 
 NOTHING_CHECKED: Final = (
     "The check saw no DynamoDB call of the program through boto3. Calls that come directly from "

@@ -11,7 +11,7 @@ from kvorum.dynamodb.emulator import unprocessed
 from kvorum.dynamodb.emulator.behaviors import Behavior
 from kvorum.dynamodb.emulator.explanations import Explainer
 from kvorum.dynamodb.emulator.item_calls import BATCHES, TRANSACTIONS, Document, ItemCall, Part
-from kvorum.dynamodb.emulator.strict.clock import Clock
+from kvorum.dynamodb.emulator.trial import Clock
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import Failure
 from kvorum.dynamodb.operations.items.batch import batch_throttled

@@ -37,7 +37,7 @@ from kvorum.dynamodb.operations.store.index_maintenance import EXPIRY_GRACE_SECO
 from kvorum.dynamodb.operations.store.pending_write import ItemWrite
 from kvorum.dynamodb.operations.store.writes import write_all
 from kvorum.dynamodb.operations.tables.backfill import fill_if_small
-from kvorum.dynamodb.operations.tables.operations import change
+from kvorum.dynamodb.operations.tables.control_plane import change
 from kvorum.model.users import AccessLevel
 
 WRITES_AT_ONCE: Final = 100

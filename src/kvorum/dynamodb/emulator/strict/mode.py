@@ -18,14 +18,13 @@ from kvorum.dynamodb.emulator.item_calls import (
     ItemCall,
     current_items,
     read_call,
+    tables_in,
 )
 from kvorum.dynamodb.emulator.item_order import Order, PageOrder, PageRead
 from kvorum.dynamodb.emulator.records import without_client
-from kvorum.dynamodb.emulator.selection import tables_in
-from kvorum.dynamodb.emulator.strict import stream_pages
+from kvorum.dynamodb.emulator.strict import pages
 from kvorum.dynamodb.emulator.strict.batches import Batches, reverse_batch
 from kvorum.dynamodb.emulator.strict.capacity import Capacity, is_provisioned
-from kvorum.dynamodb.emulator.strict.clock import Clock
 from kvorum.dynamodb.emulator.strict.conflicts import Conflicts
 from kvorum.dynamodb.emulator.strict.late_expiry import (
     delete_expired,
@@ -34,10 +33,9 @@ from kvorum.dynamodb.emulator.strict.late_expiry import (
 )
 from kvorum.dynamodb.emulator.strict.new_tables import NewTables
 from kvorum.dynamodb.emulator.strict.pages import Pages, StrictPage
-from kvorum.dynamodb.emulator.strict.stale_gets import show_old_images
 from kvorum.dynamodb.emulator.strict.stale_reads import StaleReads
-from kvorum.dynamodb.emulator.strict.stale_searches import stale_response
-from kvorum.dynamodb.emulator.trial import Trial
+from kvorum.dynamodb.emulator.strict.stale_responses import show_old_images, stale_response
+from kvorum.dynamodb.emulator.trial import Clock, Trial
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import Failure
 from kvorum.dynamodb.operations.leader_functions import encode
@@ -116,7 +114,7 @@ class StrictCall:
             return (yield from self._search(call, operation))
         elif name == "GetRecords":
             if Behavior.EMPTY_STREAM_PAGES in self._behaviors:
-                return (yield from stream_pages.get_records(call, operation, self._explainer))
+                return (yield from pages.get_records(call, operation, self._explainer))
         elif Behavior.NEW_TABLES in self._mode.behaviors and name not in STATEMENTS:
             return (yield from self._run_on_table(call, name, operation))
         return (yield from operation(call))

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from kvorum.dynamodb.emulator.behaviors import Behavior
 from kvorum.dynamodb.emulator.explanations import Explainer
 from kvorum.dynamodb.emulator.item_calls import ItemCall
-from kvorum.dynamodb.emulator.strict.clock import Clock
+from kvorum.dynamodb.emulator.trial import Clock
 from kvorum.dynamodb.operations.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.dynamodb.operations.store.catalog import backfilling, not_found
 

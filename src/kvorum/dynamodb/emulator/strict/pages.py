@@ -1,7 +1,12 @@
-"""Ends the pages of a Query or Scan early, and shows them the old images of changed items."""
+"""Ends the pages of a Query or Scan early, and shows them the old images of changed items.
+
+For a stream, GetRecords returns an empty page before each run of pages with records.
+"""
 
 from collections.abc import Callable
 from typing import Final
+
+import msgspec
 
 from kvorum.base.overrides import override
 from kvorum.dynamodb.emulator.behaviors import Behavior
@@ -15,10 +20,15 @@ from kvorum.dynamodb.emulator.strict.stale_reads import (
     is_shown,
     stale_behavior,
 )
+from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.hooks import PageView
 from kvorum.dynamodb.operations.items.pagination import position_in
+from kvorum.dynamodb.operations.leader_functions import encode
+from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 from kvorum.dynamodb.operations.schema.request_types import Query, Scan
+from kvorum.dynamodb.operations.schema.request_validation import decode
+from kvorum.dynamodb.operations.streams.consumer_calls import GetRecords
 from kvorum.protocol.environment import Environment
 
 # The number of items in a short page. AWS's page of 1 MB has room for two items of any size.
@@ -27,6 +37,10 @@ FIX: Final = (
     "continue until a page has no LastEvaluatedKey (in PartiQL, no NextToken), even after an empty "
     "page"
 )
+# The middle field of a shard iterator, which the API ignores. The second form marks an iterator
+# that has had its empty page.
+PLAIN: Final = "|1|"
+MARKED: Final = "|2|"
 
 
 class Pages:
@@ -167,3 +181,31 @@ def _needs_one_page(read: PageRead) -> bool:
     else:
         legacy_filter = request.scan_filter if isinstance(request, Scan) else None
     return request.limit is not None and not (request.filter_expression or legacy_filter)
+
+
+class _Page(msgspec.Struct, rename="pascal"):
+    records: list[msgspec.Raw]
+    next_shard_iterator: str | msgspec.UnsetType = msgspec.UNSET
+
+
+def get_records(call: ApiCall, operation: Operation, explainer: Explainer) -> Steps[bytes]:
+    """Run GetRecords, and withhold its records unless the iterator is marked."""
+    iterator = decode(GetRecords, call.body).shard_iterator
+    response = yield from operation(call)
+    explainer.on_follow_up(iterator)
+    page = msgspec.json.decode(response, type=_Page)
+    if not page.records:
+        return response
+    if PLAIN in iterator:
+        page = _Page([], iterator)
+        explainer.add(
+            Behavior.EMPTY_STREAM_PAGES,
+            f"GetRecords on {iterator.partition('/')[2].partition('/')[0]} returned an empty page "
+            "before its records",
+            "continue with NextShardIterator, because an empty page does not mean that the shard "
+            "has no more records",
+            [iterator.replace(PLAIN, MARKED)],
+        )
+    if page.next_shard_iterator is not msgspec.UNSET:
+        page.next_shard_iterator = page.next_shard_iterator.replace(PLAIN, MARKED)
+    return encode(page)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from kvorum.dynamodb.emulator.behaviors import Behavior
 from kvorum.dynamodb.emulator.explanations import Explainer
 from kvorum.dynamodb.emulator.item_calls import Part
-from kvorum.dynamodb.emulator.strict.clock import Clock
+from kvorum.dynamodb.emulator.trial import Clock
 from kvorum.dynamodb.operations.leader_functions import decode_item
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 from kvorum.dynamodb.operations.store.catalog import DynamoTable, SecondaryIndex

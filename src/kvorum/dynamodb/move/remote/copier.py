@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from threading import Condition
 from typing import Final
 
+from kvorum.dynamodb.move.remote.equality import are_equal, has_expired, key_text
 from kvorum.dynamodb.move.remote.errors import RequestFailed
-from kvorum.dynamodb.move.remote.items import are_equal, has_expired, key_text
 from kvorum.dynamodb.move.remote.table import Page, RemoteTable
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 

@@ -24,8 +24,8 @@ from botocore.session import Session
 from botocore.utils import get_environ_proxies
 
 from kvorum.base.backoff import Backoff
+from kvorum.base.reporting import Reporter
 from kvorum.base.retry import PROGRESS_TIMEOUT_SECONDS
-from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move.remote.errors import IN_DOUBT_SECONDS, RequestFailed, Stopped
 from kvorum.errors import SettingsInvalid
 from kvorum.model.dynamodb_names import COPY_HEADER
@@ -66,9 +66,10 @@ def streams_url_of(url: str) -> str:
 class Endpoint:
     """One endpoint with its credentials. Several threads can use it at once."""
 
-    def __init__(self, option: str, url: str, profile: str, stop: Event) -> None:
+    def __init__(self, option: str, url: str, profile: str, stop: Event, out: Reporter) -> None:
         """Without a profile, use this machine's credentials. Raises ``SettingsInvalid``."""
         self.url = url
+        self.out = out  # Also used by the code that works on the endpoint's tables.
         self.streams_url = streams_url_of(url)
         # How long to repeat a failing request.
         self.retry_seconds = PROGRESS_TIMEOUT_SECONDS
@@ -165,7 +166,7 @@ class Endpoint:
                     raise _failure(url, operation, error, error.name) from None
                 if min(now - began, now - self._reported_at) > REPORT_AFTER_SECONDS:
                     self._reported_at = now
-                    out.note(f"retrying {operation} at {url}: {error}")
+                    self.out.note(f"retrying {operation} at {url}: {error}")
             self.pause(backoff.next_pause_seconds())
 
     def _attempt(self, url: str, operation: str, body: bytes) -> Any:

@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from kvorum.base.backoff import Backoff
-from kvorum.cli.framework.output import out
+from kvorum.dynamodb.move.remote.equality import Keys
 from kvorum.dynamodb.move.remote.errors import RequestFailed
-from kvorum.dynamodb.move.remote.items import Keys
 from kvorum.dynamodb.move.remote.pacing import Pacer, capacity_of
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 from kvorum.model.dynamodb_names import COPY_WRITES_MAX
@@ -236,7 +235,9 @@ class RemoteTable:
 
     def _slow_down(self, pacer: Pacer) -> None:
         if pacer.slow_down():
-            out.note(f"{self.name} at {self.endpoint.url} is throttled or busy, so slowing down")
+            self.endpoint.out.note(
+                f"{self.name} at {self.endpoint.url} is throttled or busy, so slowing down"
+            )
 
 
 class _Stall:

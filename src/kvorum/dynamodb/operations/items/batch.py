@@ -20,7 +20,7 @@ from kvorum.dynamodb.operations.errors import (
     Failure,
     invalid,
 )
-from kvorum.dynamodb.operations.items.operations import (
+from kvorum.dynamodb.operations.items.single_item import (
     ReadProjection,
     check_kinds,
     check_read,

@@ -22,7 +22,6 @@ from kvorum.dynamodb.operations.expressions.key_conditions import (
 )
 from kvorum.dynamodb.operations.expressions.placeholders import Placeholders
 from kvorum.dynamodb.operations.items.index_reads import IndexReader
-from kvorum.dynamodb.operations.items.operations import check_kinds, placeholders_of, projection_of
 from kvorum.dynamodb.operations.items.page_builder import PageBuilder
 from kvorum.dynamodb.operations.items.pagination import (
     START_INVALID,
@@ -32,6 +31,7 @@ from kvorum.dynamodb.operations.items.pagination import (
     position_in,
     storage_key_of_start,
 )
+from kvorum.dynamodb.operations.items.single_item import check_kinds, placeholders_of, projection_of
 from kvorum.dynamodb.operations.key_reports import report_page
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema import request_types

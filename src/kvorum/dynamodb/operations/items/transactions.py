@@ -32,7 +32,7 @@ from kvorum.dynamodb.operations.errors import (
     invalid,
 )
 from kvorum.dynamodb.operations.expressions.document_paths import Projection
-from kvorum.dynamodb.operations.items.operations import (
+from kvorum.dynamodb.operations.items.single_item import (
     WriteExpressions,
     check_kinds,
     check_write,

@@ -12,8 +12,7 @@ from kvorum.base.thresholds import ITEM_PAGE_BYTES
 from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import Failure, invalid, invalid_parameter
 from kvorum.dynamodb.operations.expressions.parser import OperatorCall as Test
-from kvorum.dynamodb.operations.items import operations as items
-from kvorum.dynamodb.operations.items import query, transactions
+from kvorum.dynamodb.operations.items import query, single_item, transactions
 from kvorum.dynamodb.operations.leader_functions import encode, encode_in_order
 from kvorum.dynamodb.operations.partiql.key_reads import KeyRead, key_reads
 from kvorum.dynamodb.operations.partiql.parser import parse_statement
@@ -37,14 +36,14 @@ from kvorum.model.users import AccessLevel
 
 # The operations to which statements are translated.
 OPERATIONS: Final[dict[str, Operation]] = {
-    "DeleteItem": partial(items.write_item, kind=DeleteItem),
-    "GetItem": items.get_item,
-    "PutItem": partial(items.write_item, kind=PutItem),
+    "DeleteItem": partial(single_item.write_item, kind=DeleteItem),
+    "GetItem": single_item.get_item,
+    "PutItem": partial(single_item.write_item, kind=PutItem),
     "Query": query.query,
     "Scan": query.scan,
     "TransactGetItems": transactions.transact_get_items,
     "TransactWriteItems": transactions.transact_write_items,
-    "UpdateItem": partial(items.write_item, kind=UpdateItem),
+    "UpdateItem": partial(single_item.write_item, kind=UpdateItem),
 }
 WRITES: Final = {"INSERT": "PutItem", "UPDATE": "UpdateItem", "DELETE": "DeleteItem"}
 DUPLICATE: Final = "Duplicate primary key exists in table"

@@ -380,7 +380,7 @@ class DynamoTableSpec(Shape, kw_only=True):
     """The settings that CreateTable and UpdateTable have in common."""
 
     table_name: str | None = (
-        # This field is validated in ``dynamodb/tables/operations.py``, because DynamoDB's error
+        # This field is validated in ``tables/control_plane.py``, because DynamoDB's error
         # messages for it do not have the usual format.
         None
     )

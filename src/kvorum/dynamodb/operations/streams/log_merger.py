@@ -8,12 +8,16 @@ log.
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from heapq import merge
 from operator import attrgetter
 from typing import Final
 
+from kvorum.base.backoff import Backoff
+from kvorum.base.durations import CHECK_TIMEOUT
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import RESOURCE_NOT_FOUND, Failure
+from kvorum.dynamodb.operations.node_call import NodeCall
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.store.catalog import DynamoTable, StreamRecord
 from kvorum.dynamodb.operations.store.commit_records import unlock
@@ -25,7 +29,7 @@ from kvorum.dynamodb.operations.store.log_reader import (
     start_of,
 )
 from kvorum.dynamodb.operations.streams.records import LockedItem, StreamLogEntry, locked_in
-from kvorum.dynamodb.operations.streams.surveys import survey_logs
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES
 from kvorum.features.atomic.log_survey import MUST_READ, LogSurvey
 from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
@@ -38,6 +42,10 @@ MergeKey = tuple[int, int]  # The sort key for merging entries: the timestamp an
 
 _time: Final = attrgetter("time")
 _min_time: Final = attrgetter("min_time")
+UNDECIDED_MAX: Final = 4  # Reading this many logs is cheaper than another survey.
+# The pauses between surveys, in which a new topology reaches the other members.
+SURVEY_FIRST_PAUSE_US: Final = 2_000
+SURVEY_PAUSE_MAX_US: Final = 100_000
 
 
 class PartitionLogCursor:
@@ -435,3 +443,22 @@ def trimmed() -> Failure:
     return Failure(
         "TrimmedDataAccessException", "The data you are trying to access has been trimmed"
     )
+
+
+def survey_logs(call: NodeCall, table: bytes, first: int, positions: list[int]) -> Steps[LogSurvey]:
+    """Find out which of the logs from ``first`` on may have changes at or after ``positions``.
+
+    A survey (``features/atomic/log_survey.py``) fails if the topology changes meanwhile, which it
+    does many times during a join, or if a busy member responds late. Reading every log instead
+    would take a request for each partition, and an election for many, just when the nodes are
+    busiest. A survey is therefore repeated for up to two seconds, and only then are the undecided
+    logs read.
+    """
+    ask = partial(call.node.feature(AtomicTables).log_surveys.survey, table, first, positions)
+    until = call.env.now + CHECK_TIMEOUT.us
+    backoff = Backoff(SURVEY_FIRST_PAUSE_US, SURVEY_PAUSE_MAX_US)
+    survey: LogSurvey = yield from call.wait_for(ask)
+    while survey.undecided > UNDECIDED_MAX and call.env.now < until:
+        yield from call.pause(backoff.next_pause_us() / 1_000_000)
+        survey = yield from call.wait_for(partial(ask, is_repeat=True))
+    return survey

@@ -19,7 +19,7 @@ from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema import request_types
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from kvorum.dynamodb.operations.store.catalog import TableRecord
-from kvorum.dynamodb.operations.tables.operations import change, checked_name
+from kvorum.dynamodb.operations.tables.control_plane import change, checked_name
 from kvorum.dynamodb.operations.tables.unsupported import existing_table, no_table
 from kvorum.features.backup.last_restorable import LastRestorable
 from kvorum.features.backup.reader import BackupReader

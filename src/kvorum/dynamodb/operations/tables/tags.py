@@ -13,7 +13,7 @@ from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema import request_types
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from kvorum.dynamodb.operations.store.catalog import TableRecord
-from kvorum.dynamodb.operations.tables.operations import change, with_tags
+from kvorum.dynamodb.operations.tables.control_plane import change, with_tags
 from kvorum.model.users import AccessLevel
 
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[a-z0-9-]+:[0-9]+:table/([A-Za-z0-9_.-]{3,255})")

@@ -14,7 +14,7 @@ from kvorum.dynamodb.operations.schema import request_types
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from kvorum.dynamodb.operations.store.catalog import TableRecord, not_found
 from kvorum.dynamodb.operations.tables.alternatives import not_supported
-from kvorum.dynamodb.operations.tables.operations import checked_name
+from kvorum.dynamodb.operations.tables.control_plane import checked_name
 from kvorum.dynamodb.operations.tables.tags import table_name_in_arn
 from kvorum.model.users import MONITOR, AccessLevel
 

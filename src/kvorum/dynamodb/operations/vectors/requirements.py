@@ -1,4 +1,4 @@
-"""What a cluster needs for vector indexes: a recent release on every member, NumPy, and time."""
+"""What a cluster needs for vector indexes: NumPy, and a longer timeout."""
 
 from importlib.util import find_spec
 from typing import Final

@@ -20,7 +20,7 @@ from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import invalid
 from kvorum.dynamodb.operations.expressions.conditions import Condition
 from kvorum.dynamodb.operations.expressions.document_paths import Projection, parse_projection
-from kvorum.dynamodb.operations.items.operations import check_kinds, placeholders_of
+from kvorum.dynamodb.operations.items.single_item import check_kinds, placeholders_of
 from kvorum.dynamodb.operations.key_reports import report_page
 from kvorum.dynamodb.operations.leader_functions import decode_item, encode
 from kvorum.dynamodb.operations.runtime import Steps

@@ -19,7 +19,7 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.follow.feature import Consumers
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.consumers import ConsumerId
-from kvorum.status.consumer_status import Consumer, ConsumerState
+from kvorum.status.consumers import Consumer, ConsumerState
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.wire.batch_client import OK

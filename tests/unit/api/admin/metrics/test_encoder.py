@@ -12,7 +12,7 @@ from kvorum.api.admin.metrics.catalog import begin_scrape
 from kvorum.api.admin.metrics.encoder import PART_LINES, MetricsEncoder
 from kvorum.api.admin.schemas import Request
 from kvorum.model.tables import TableSettings
-from kvorum.status.consumer_status import NO_CONSUMERS
+from kvorum.status.consumers import NO_CONSUMERS
 from tests.support.fakes.admin import ADDRESS, idle_node, scraped_text
 from tests.support.fakes.recording import OneNode
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvorum.cli.data.dynamodb_tables import run_operation
+from kvorum.dynamodb.native_access import run_operation
 from kvorum.dynamodb.operations.cut_rounds import CutRounds
 from kvorum.simulator.runtime.dynamodb import SimulatedApiRuntime
 from tests.support.command_line import kvorum

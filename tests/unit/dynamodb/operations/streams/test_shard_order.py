@@ -133,7 +133,7 @@ def change_stream_metadata(
         return replace(record, streams=[replace(stream, **changes)])
 
     with monkeypatch.context() as patch:
-        patch.setattr("kvorum.dynamodb.operations.tables.operations.with_stream", changed)
+        patch.setattr("kvorum.dynamodb.operations.tables.control_plane.with_stream", changed)
         table.set_stream(True, StreamViewType="KEYS_ONLY")
 
 

@@ -6,8 +6,9 @@ import sys
 
 import pytest
 
-from kvorum.cli.local.dynamodb_seeds import read_seeds
+from kvorum.cli.framework.output import out
 from kvorum.dynamodb.operations.vectors import search
+from kvorum.dynamodb.seeds.loading import read_seeds
 from kvorum.dynamodb.server.runtime import ServerRuntime
 from kvorum.model.rate_limits import REQUESTS, WORK
 from kvorum.model.users import OWNER, AccessLevel
@@ -53,7 +54,7 @@ def test_load_reads_vector_indexes_from_descriptions_and_templates(tmp_path):
     properties = table("other", "id", "tenant", VectorIndexes=[definition | {"Dimensions": "2"}])
     resource = {"Type": "AWS::DynamoDB::Table", "Properties": properties}
     (tmp_path / "template.json").write_text(json.dumps({"Resources": {"Other": resource}}))
-    seeds = [*read_seeds(tmp_path), *read_seeds(tmp_path / "template.json")]
+    seeds = [*read_seeds(tmp_path, out), *read_seeds(tmp_path / "template.json", out)]
     assert {seed.definition["TableName"] for seed in seeds} == {NAME, "other"}
     assert all(seed.definition["VectorIndexes"] == [definition] for seed in seeds)
 

@@ -1,1 +1,0 @@
-"""``kvorum import``: reads CSV and JSON files, and writes their rows to a table."""

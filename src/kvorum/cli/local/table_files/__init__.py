@@ -1,1 +1,0 @@
-"""Reads the DynamoDB tables that the files of other tools define, for ``--load``."""
