@@ -28,6 +28,17 @@ def test_cut_record_is_read_and_written_as_stored() -> None:
     assert msgspec.json.encode(record) == CUT_RECORD
 
 
+def test_cut_record_with_a_late_region_is_read_and_written_as_stored() -> None:
+    stored = (
+        b'{"cut":20,"region":"eu","epoch":9,"complete":7,"removable":6,'
+        b'"regions":{"eu":[19,18,17],"us":[19,18,17],"asia":[8,7,6]}}'
+    )
+    record = msgspec.json.decode(stored, type=CutRecord)
+    assert (record.of_region("us").complete, record.of_region("asia").complete) == (18, 7)
+    assert record.skipped() == (8, 17)
+    assert msgspec.json.encode(record) == stored
+
+
 def test_commit_record_is_read_and_written_with_and_without_a_cut() -> None:
     for stored, cut in ((b"committed 0a1b", 0), (b"committed 0a1b 12", 12)):
         assert is_committed(stored)

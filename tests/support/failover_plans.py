@@ -5,6 +5,7 @@ region is down. The nodes of the surviving regions keep their disks, and are up 
 """
 
 from collections.abc import Iterator
+from itertools import combinations
 from random import Random
 from typing import Final
 
@@ -70,6 +71,29 @@ def draw_failovers(seed: int) -> Plan:
     faults.append(PlannedFault(loss_at, kind, lost, duration=FOREVER))
     plan.faults = tuple(sorted(faults, key=lambda fault: fault.at))
     plan.work = tuple(sorted(_work(plan, random, loss_at), key=lambda work: work.at))
+    return plan
+
+
+def draw_failovers_after_an_outage(seed: int) -> Plan:
+    """Generate a plan in which one of two secondary regions is down until near the failover."""
+    random = Random(f"{seed}/outage")
+    plan = draw_failovers(seed)
+    plan.members, plan.n, plan.regions = 3, 1, REGIONS
+    plan.distances = tuple(
+        Distance(region, other, random.choice((5, 20, 60)) * MILLISECOND)
+        for region, other in combinations(REGIONS, 2)
+    )
+    loss_at, down = 12 * SECOND, random.choice((2, 3))
+    plan.duration = loss_at + SECOND
+    plan.prompt = down == 3  # The failover promotes the region of node 2.
+    at, before = random.randrange(2 * SECOND), random.choice((SECOND // 10, SECOND, 3 * SECOND))
+    outage = loss_at - at - random.randrange(before)
+    plan.faults = (
+        PlannedFault(at, random.choice(OUTAGES), down, duration=outage),
+        PlannedFault(loss_at, "lose_region", 1, duration=FOREVER),
+    )
+    work = [*_work(plan, random, loss_at), *_work(plan, random, loss_at // 2)]
+    plan.work = tuple(sorted(work, key=lambda one: one.at))
     return plan
 
 

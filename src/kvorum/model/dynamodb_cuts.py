@@ -8,12 +8,14 @@ to have completely, and reverts all later ones. Three rules make the result cons
 
 1. A transaction's cut is at least that of every undo value in its items. A transaction that is kept
    thus never depends on one that is reverted.
-2. The **cut record** in the catalog calls a cut *complete* only when no transaction can join the
-   cut any more, and all regions have its locks and commit records.
-3. An undo value is removed only when all regions have a cut record that calls its cut complete.
+2. The **cut record** in the catalog calls a cut *complete* in a region only when no transaction can
+   join the cut any more, and the region has its locks and commit records.
+3. An undo value is removed only when no region can have a cut record that reverts an item to it.
 
-An item keeps only the first old value of each cut. Cuts stop advancing while a region is down, so
-even a hot item has only a few undo values. ``dynamodb/operations/cut_rounds.py`` advances the cuts.
+An item keeps only the first old value of each cut. While one of several secondary regions is down,
+the cuts advance for the others. The region that is down *skips* those cuts, and needs only the
+first undo value among them. So even a hot item has only a few undo values.
+``dynamodb/operations/cut_rounds.py`` advances the cuts.
 
 The high bits of a cut are its **generation**: the number of regions that had been declared lost
 when the cut began. An undo value or a commit record of an earlier generation must be compared with
@@ -23,6 +25,7 @@ An item with undo values has format 1: ``UNDO_PREFIX``, followed by ``Undo`` as 
 cut record has format 1: ``CutRecord`` as JSON.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -47,7 +50,16 @@ def first_cut(generation: int) -> int:
     return generation << GENERATION_SHIFT | 1
 
 
-class CutRecord(msgspec.Struct, frozen=True):
+class RegionCuts(msgspec.Struct, frozen=True, array_like=True):
+    """How far one region has followed the cuts."""
+
+    # The next cut that can become complete here. The region skips the later ones until it has this.
+    awaited: int
+    complete: int  # The region has the transactions up to this cut.
+    confirmed: int  # The region has a record in which this cut is complete for it.
+
+
+class CutRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """The state of the cuts. It is stored once in the catalog, and changed by compare-and-set."""
 
     cut: int  # The cut that new transactions join.
@@ -58,15 +70,39 @@ class CutRecord(msgspec.Struct, frozen=True):
     removable: int = 0  # All regions have a record in which this cut is complete.
     # For each failover, the two cuts between which all cuts were reverted. Both are exclusive.
     reverted: tuple[tuple[int, int], ...] = ()
+    # The progress of each region, by its name. It is empty while all regions are level.
+    regions: dict[str, RegionCuts] = {}
+
+    def of_region(self, region: str) -> RegionCuts:
+        return self.regions.get(region) or RegionCuts(self.cut - 1, self.complete, self.removable)
 
     def is_reverted(self, cut: int) -> bool:
         return any(after < cut < before for after, before in self.reverted)
 
-    def advanced(self, at_least: int = 0) -> "CutRecord":
-        """Return the next record. All regions must have this one, and all earlier cuts."""
+    def advanced(self, reached: Mapping[str, int | None], at_least: int) -> "CutRecord":
+        """Return the next record.
+
+        ``reached`` has for each region the latest cut that it has completely, or None if the region
+        still lacks its awaited cut. A region that has a cut also has the record that has closed it.
+        """
+        cut, regions = max(self.cut + 1, at_least), {}
+        for name, complete in reached.items():
+            own = self.of_region(name)
+            regions[name] = own if complete is None else RegionCuts(cut - 1, complete, own.complete)
         return msgspec.structs.replace(
-            self, cut=max(self.cut + 1, at_least), complete=self.cut - 1, removable=self.complete
+            self,
+            cut=cut,
+            complete=min(one.complete for one in regions.values()),
+            removable=min(one.confirmed for one in regions.values()),
+            regions=regions if len(set(regions.values())) > 1 else {},
         )
+
+    def skipped(self) -> tuple[int, int]:
+        """Return two cuts such that no failover, now or later, ends at a cut between them."""
+        regions = self.regions.values()
+        lagging = [one.awaited for one in regions if one.awaited < self.cut - 1]
+        leading = [one.confirmed for one in regions if one.awaited == self.cut - 1]
+        return (max(lagging), min(leading)) if lagging and leading else (0, 0)
 
 
 def record_under(topology: Topology, record: CutRecord | None) -> CutRecord:
@@ -80,8 +116,10 @@ def record_under(topology: Topology, record: CutRecord | None) -> CutRecord:
     if record.cut < cut:
         reverted = record.reverted
         if record.region in topology.removals[generation_of(record.cut) :]:
-            reverted += ((record.complete, cut),)
-        return CutRecord(cut, region, topology.epoch, record.complete, record.removable, reverted)
+            reverted += ((record.of_region(region).complete, cut),)
+        return msgspec.structs.replace(
+            record, cut=cut, region=region, epoch=topology.epoch, reverted=reverted
+        )
     is_newer = generation == generation_of(record.cut) and topology.epoch > record.epoch
     if is_newer and region != record.region:
         return msgspec.structs.replace(record, region=region, epoch=topology.epoch)
@@ -144,8 +182,10 @@ def after_failovers(undo: Undo, record: CutRecord) -> Undo:
     return Undo(generation, undo.values, undo.current, undo.expiry)
 
 
-def with_undo_value(undo: Undo | None, added: UndoValue, removable: int) -> Undo:
-    """Add an undo value unless its cut has one, and drop the earlier ones that are removable."""
+def with_undo_value(
+    undo: Undo | None, added: UndoValue, removable: int, skipped: tuple[int, int]
+) -> Undo:
+    """Add an undo value unless its cut has one, and drop the earlier ones that nobody needs."""
     if undo is None:
         return Undo(generation_of(added.cut), [added], None, 0)
     values = undo.values
@@ -153,5 +193,9 @@ def with_undo_value(undo: Undo | None, added: UndoValue, removable: int) -> Undo
         return undo
     if undo.generation >= generation_of(removable):
         values = [value for value in values if value.cut > removable]
+    after, until = skipped
+    if undo.generation >= generation_of(until):
+        needless = [value.cut for value in values if after < value.cut <= until][1:]
+        values = [value for value in values if value.cut not in needless]
     generation = min(undo.generation, generation_of(added.cut))
     return Undo(generation, [*values, added], undo.current, undo.expiry)

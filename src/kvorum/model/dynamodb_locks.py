@@ -94,6 +94,7 @@ class Unlock(msgspec.Struct, array_like=True):
     generation: int | None = None
     cut: int = 0  # If it is not 0, the old item stays as an undo value of this cut.
     removable: int = 0  # Earlier undo values up to this cut are no longer needed.
+    skipped: tuple[int, int] = (0, 0)  # See ``CutRecord.skipped``.
 
 
 class LockRequest(msgspec.Struct, array_like=True):

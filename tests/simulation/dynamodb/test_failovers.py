@@ -17,8 +17,8 @@ from kvorum.protocol.tables.upgrade import Upgrade
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from tests.costs.two_regions import LOADS, ratios
-from tests.simulation.mistakes.failovers import CHECKERS, repairs_no_index_entries
-from tests.support.failover_plans import draw_failovers
+from tests.simulation.mistakes.failovers import CHECKERS, OUTAGE_CHECKERS, repairs_no_index_entries
+from tests.support.failover_plans import draw_failovers, draw_failovers_after_an_outage
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
 from tests.support.two_regions import TABLE, TwoRegions
@@ -46,7 +46,7 @@ def records_with_key(cluster: TwoRegions, member: int, prefix: bytes) -> list[by
 
 def stop_cuts(monkeypatch) -> None:
     """Let records replicate, but no cut become complete."""
-    monkeypatch.setattr(CutRounds, "_is_replicated", lambda *_: False)
+    monkeypatch.setattr(CutRounds, "_has_writes", lambda *_: False)
 
 
 def test_transfers_stay_whole_across_failovers() -> None:
@@ -58,6 +58,42 @@ def test_transfers_stay_whole_across_failovers() -> None:
 def test_checker_catches_mistake(mistake, monkeypatch) -> None:
     mistake(monkeypatch)
     assert_checker_catches(draw_failovers, CHECKERS[mistake], FIRST_SEEDS.get(mistake.__name__, 1))
+
+
+@pytest.mark.long
+def test_transfers_stay_whole_after_an_outage_of_one_of_three_regions() -> None:
+    assert_seeds_pass(draw_failovers_after_an_outage, 4)
+
+
+@pytest.mark.long
+@pytest.mark.pure
+@pytest.mark.parametrize("mistake", OUTAGE_CHECKERS, ids=lambda mistake: mistake.__name__)
+def test_checker_catches_mistake_with_three_regions(mistake, monkeypatch) -> None:
+    mistake(monkeypatch)
+    assert_checker_catches(draw_failovers_after_an_outage, OUTAGE_CHECKERS[mistake], 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("down", "expected"), [(3, "119"), (2, "before")], ids=["asia", "us"])
+def test_failover_keeps_what_its_own_region_has_while_a_third_is_down(down, expected) -> None:
+    cluster, most = TwoRegions(3, ("eu", "us", "asia")).start(), 0
+    cluster.transact(a="before", b="before")
+    cluster.sleep(5)
+    cluster.world.machines[down].kill()
+    for number in range(120):
+        cluster.transact(a=str(number), b=str(number))
+        cluster.sleep(0.1)
+        for stored in cluster.with_undo_values(1):
+            most = max(most, len(undo_of(stored_value(stored).data).values))
+    assert most <= 7
+    cluster.sleep(4)
+    cluster.world.machines[1].kill()
+    cluster.world.machines[down].start()
+    cluster.sleep(3)
+    cluster.fail_over()
+    assert cluster.items() == {"a": expected, "b": expected}
+    cluster.sleep(10)
+    assert not cluster.with_undo_values(2) + cluster.with_undo_values(3)
 
 
 def test_failover_keeps_complete_cuts_and_reverts_later_writes(monkeypatch) -> None:

@@ -21,14 +21,14 @@ def keeps_whatever_has_arrived(patch):
 
 
 def completes_cuts_without_waiting_for_the_other_region(patch):
-    patch.setattr(CutRounds, "_is_replicated", lambda _, current: current.closed_at is not None)
+    patch.setattr(CutRounds, "_has_writes", lambda *_: True)
 
 
 def removes_the_undo_values_of_a_cut_that_is_not_complete(patch):
     advanced = CutRecord.advanced
 
-    def at_once(record, at_least):
-        return replace(advanced(record, at_least), removable=record.cut)
+    def at_once(record, *arguments):
+        return replace(advanced(record, *arguments), removable=record.cut)
 
     patch.setattr(CutRecord, "advanced", at_once)
 
@@ -60,6 +60,29 @@ def repairs_no_index_entries(patch):
     patch.setattr(backfill, "restore_claims", restores_nothing)
 
 
+def waits_for_the_slowest_region(patch):
+    has_writes = CutRounds._has_writes
+
+    def all_have_writes(rounds, _, until):
+        return all(has_writes(rounds, region, until) for region in rounds._others)
+
+    patch.setattr(CutRounds, "_has_writes", all_have_writes)
+
+
+def keeps_the_cuts_that_only_another_region_has(patch):
+    def leading(record, _):
+        own = [*record.regions.values(), of_region(record, "")]
+        return max(own, key=lambda one: one.complete)
+
+    of_region = CutRecord.of_region
+    patch.setattr(CutRecord, "of_region", leading)
+
+
+# The checker that must catch each mistake while one of three regions is down.
+OUTAGE_CHECKERS = {
+    waits_for_the_slowest_region: "lag stays",
+    keeps_the_cuts_that_only_another_region_has: "lag",
+}
 # The checker that must catch each mistake.
 CHECKERS = {
     keeps_whatever_has_arrived: "whole",

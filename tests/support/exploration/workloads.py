@@ -12,7 +12,7 @@ from tests.support.accidents.plans import draw_accidents
 from tests.support.accidents.run import Run
 from tests.support.api_model import simulated
 from tests.support.consistency import run as consistency
-from tests.support.failover_plans import draw_failovers
+from tests.support.failover_plans import draw_failovers, draw_failovers_after_an_outage
 from tests.support.machine_comparison.plans import draw_comparison
 from tests.support.machine_comparison.run import compare
 
@@ -22,7 +22,7 @@ SPECIALIZED = {
     name.removeprefix("draw_").replace("_", "-"): draw
     for name, draw in vars(plans).items()
     if name.startswith("draw_") and draw.__module__ == plans.__name__
-} | {"failovers": draw_failovers}
+} | {"failovers": draw_failovers, "late-region": draw_failovers_after_an_outage}
 
 
 @dataclass(frozen=True)

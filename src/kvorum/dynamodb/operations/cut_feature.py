@@ -12,12 +12,14 @@ its reported lag the time for which a failover could still revert transactions.
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.base.durations import CURRENT_LAG
 from kvorum.base.overrides import override
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.standby_lag import STANDBYS
+from kvorum.model.cluster.regions import region_name
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.model.tables import DEFAULT_TABLE_ID, UPGRADE_PENDING
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -60,9 +62,10 @@ class TransactionCuts(Feature):
         self._rounds: CutRounds | None = None
         self._closings: dict[int, _Closing] = {}  # By the member that runs the round.
         self.removable = 0  # Undo values up to this cut are no longer needed.
+        self.skipped = (0, 0)  # See ``CutRecord.skipped``.
         self._earlier_removable = deque([0], maxlen=FOLLOWER_DELAY_INTERVALS)
         # On the monotonic clock: the times of ``CutProbe``, and the arrival of the last probe.
-        self._safe_at: int | None = None
+        self._safe_at: dict[str, int] = {}  # By the region's display name.
         self._replicated_at: int | None = None
         self._heard_at = 0
         # The latest ``safe_at`` from a member that precedes this node in running rounds.
@@ -152,6 +155,7 @@ class TransactionCuts(Feature):
             return
         self._fences.store({probe.catalog_id: probe.cut})
         self.removable = max(self.removable, probe.removable)
+        self.skipped = probe.skipped
         if probe.nonce == node.store.nonce:
             self._learn_times(member, probe)
         closing = self._closings.pop(member, None)
@@ -167,10 +171,11 @@ class TransactionCuts(Feature):
         now = self._heard_at = self._node.env.now
         if probe.replicated_at is not None:
             self._replicated_at = max(min(probe.replicated_at, now), self._replicated_at or 0)
-        if probe.safe_at is not None:
-            self._safe_at = max(min(probe.safe_at, now), self._safe_at or 0)
+        for region, safe_at in probe.safe_at.items():
+            name = region_name(region)
+            self._safe_at[name] = max(min(safe_at, now), self._safe_at.get(name, 0))
             if member < self._node.me:
-                self._preceding_safe_at = max(self._preceding_safe_at, probe.safe_at)
+                self._preceding_safe_at = max(self._preceding_safe_at, safe_at)
 
     def _begin_closing(self, member: int, probe: CutProbe) -> _Closing:
         node = self._node
@@ -230,20 +235,21 @@ class TransactionCuts(Feature):
         if has_upgraded and (catalog.id in self._fences.versions or self._guard.highest_used):
             status.rollback_limits = [*status.rollback_limits, ROLLBACK_LIMIT]
         for other in status.regions if self._guard.needs_cuts else ():
+            secondary = other.name if primary_region.is_here else region_name(node.ring.region)
+            covering = partial(_covering, self._safe_at.get(secondary))
             if primary_region.is_here:
-                other.behind = self._covering(other.behind, node.env.now)
+                other.behind = covering(other.behind, node.env.now)
             elif other.name == primary_region.name:
-                other.incoming_lag = self._covering(other.incoming_lag, node.env.now)
+                other.incoming_lag = covering(other.incoming_lag, node.env.now)
                 # Lag probes can continue after the probes of the rounds have stopped.
                 known = node.anti_entropy.lag.best_watermark(
                     primary_region.region, node.ring.region
                 )
                 heard_at = max(self._heard_at, 0 if known is None else known.heard_at)
-                other.last_incoming_lag = self._covering(other.last_incoming_lag, heard_at)
-                other.last_atomic_lag = self._covering(other.last_atomic_lag, heard_at)
-            other.atomic_lag = self._covering(other.atomic_lag, node.env.now)
+                other.last_incoming_lag = covering(other.last_incoming_lag, heard_at)
+                other.last_atomic_lag = covering(other.last_atomic_lag, heard_at)
+            other.atomic_lag = covering(other.atomic_lag, node.env.now)
 
-    def _covering(self, lag: int, at: int) -> int:
-        if lag == LAG_UNKNOWN or self._safe_at is None:
-            return LAG_UNKNOWN
-        return max(lag, at - self._safe_at)
+
+def _covering(safe_at: int | None, lag: int, at: int) -> int:
+    return LAG_UNKNOWN if lag == LAG_UNKNOWN or safe_at is None else max(lag, at - safe_at)

@@ -4,7 +4,8 @@
    cut as a fence, so that it accepts no commit record of an earlier cut, and then waits until the
    entries in its Raft logs are applied. Unreachable members are replaced as leaders, and get the
    fence before any vote (``features/atomic/absent_members.py``, ``node_fences.py``).
-2. **Wait** until the replication lag shows that all regions have what was written until then.
+2. **Wait** until the replication lag shows that the regions have what was written until then. If
+   one secondary region has it and another is late, continue without the late one.
 3. **Store** the next cut record.
 
 Rounds run only while some transaction's undo values are still needed. Otherwise, the probes only
@@ -21,6 +22,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
+from kvorum.base.durations import CURRENT_LAG
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.api_state import ApiState
 from kvorum.dynamodb.operations.errors import Failure
@@ -72,8 +74,11 @@ class CutRounds:
         self._highest_used = 0  # No transaction has a higher cut, as far as the reports show.
         # For some cuts, a time before which no transaction had a higher cut.
         self._last_times: dict[int, int] = {}
-        # A failover reverts no transaction that was committed before this time.
-        self._safe_at: int | None = None
+        # By region: a failover to it reverts no transaction that was committed before this time.
+        self._safe_at: dict[str, int] = {}
+        # The times at which the cuts were closed that late regions still await.
+        self._closed_at: dict[int, int] = {}
+        self._others = [one for one in node.ring.topology.regions if one != node.ring.region]
         self._probe_at = 0
         self._timer = Timer(node.timers, self._tick)
         self._timer.start(0)
@@ -90,8 +95,8 @@ class CutRounds:
         if not self._is_calling:
             if self._must_read and is_probe_due:
                 self._call(self._read)
-            elif self._round is not None and self._is_replicated(self._round):
-                self._call(partial(self._advance, self._round.record))
+            elif (current := self._round) is not None and current.closed_at is not None:
+                self._advance_if_replicated(current.record, current.closed_at)
         if is_probe_due:
             self._probe_at = now + (2 * interval if self._round is None else interval)
             self._probe_all()
@@ -115,39 +120,70 @@ class CutRounds:
         elif self._round is None or (self._round.record, self._round.without) != (record, without):
             self._round = _Round(next(self._numbers), record, without)
 
-    def _replicated_at(self) -> int | None:
-        """Return the time up to which all regions have all writes to atomic tables."""
-        ring = self._node.ring
-        others = [region for region in ring.topology.regions if region != ring.region]
-        lags = [self._atomic.standby_lag.between(ring.region, region) for region in others]
+    def _replicated_at(self, regions: list[str]) -> int | None:
+        """Return the time up to which some regions have all writes to atomic tables."""
+        lags = [self._atomic.standby_lag.between(self._node.ring.region, one) for one in regions]
         if None in lags:
             return None
         return self._node.env.now - max([lag or 0 for lag in lags], default=0)
 
-    def _is_replicated(self, current: _Round) -> bool:
-        if current.closed_at is None or (replicated_at := self._replicated_at()) is None:
-            return False
-        return replicated_at > current.closed_at
+    def _has_writes(self, region: str, until: int) -> bool:
+        replicated_at = self._replicated_at([region])
+        return replicated_at is not None and replicated_at > until
+
+    def _advance_if_replicated(self, record: CutRecord, closed_at: int) -> None:
+        closed = record.cut - 1
+        reached: dict[str, int | None] = {self._node.ring.region: closed}
+        late: list[int] = []  # The cuts that the regions without progress await.
+        is_useful = False
+        for region in self._others:
+            own = record.of_region(region)
+            if self._has_writes(region, closed_at):
+                reached[region] = closed
+            elif self._has_writes(region, self._closed_at.get(own.awaited, closed_at)):
+                reached[region] = own.awaited
+            else:
+                reached[region] = None
+                late.append(own.awaited)
+                continue
+            is_useful = is_useful or own.confirmed < self._highest_used
+        may_be_slow = closed in late and self._node.env.now - closed_at < CURRENT_LAG.us
+        if not late or (is_useful and not may_be_slow):
+            self._closed_at = {cut: self._closed_at.get(cut, closed_at) for cut in late}
+            self._call(partial(self._advance, record, reached))
+
+    def _update_safe_times(self, record: CutRecord) -> None:
+        for region in self._others:
+            confirmed = record.of_region(region).confirmed
+            times = [time for cut, time in self._last_times.items() if cut <= confirmed]
+            if times:
+                self._safe_at[region] = max(*times, self._safe_at.get(region, 0))
+        after, until = record.skipped()
+        self._last_times = {
+            cut: time
+            for cut, time in self._last_times.items()
+            if cut > record.removable and not after < cut <= until
+        }
 
     def _probe_all(self) -> None:
-        node, record, current = self._node, self._record, self._round
-        removable = 0 if record is None else record.removable
-        for cut in [cut for cut in self._last_times if cut <= removable]:
-            self._safe_at = max(self._last_times.pop(cut), self._safe_at or 0)
-        times = self._safe_at, self._replicated_at()
+        node, record, current = self._node, self._record or CutRecord(0, "", 0), self._round
+        self._update_safe_times(record)
+        all_replicated_at = self._replicated_at(self._others)
         for member in self._members:
             report, arrived_at = self._reports.get(member, (None, 0))
-            # As in the lag monitor, delays of messages can only make these times earlier.
-            safe_at, replicated_at = [
-                None if report is None or time is None else report.reported_at - arrived_at + time
-                for time in times
-            ]
+            safe_at, replicated_at = {}, None
+            if report is not None:
+                # As in the lag monitor, delays of messages can only make these times earlier.
+                offset = report.reported_at - arrived_at
+                safe_at = {region: time + offset for region, time in self._safe_at.items()}
+                replicated_at = None if all_replicated_at is None else all_replicated_at + offset
             probe = CutProbe(
                 sent_at=node.env.now,
                 epoch=node.ring.epoch,
                 catalog_id=self._catalog_id,
-                cut=0 if record is None else record.cut,
-                removable=removable,
+                cut=record.cut,
+                removable=record.removable,
+                skipped=record.skipped(),
                 round=current.number if current and member in self._sources else 0,
                 without=current.without if current else (),
                 nonce=b"" if report is None else report.nonce,
@@ -213,8 +249,10 @@ class CutRounds:
         self._highest_used = max(self._highest_used, cut)
         self._note_last_time(cut, began_at)
 
-    def _advance(self, record: CutRecord, call: ApiCall) -> Steps[None]:
-        began_at, following = call.env.now, record.advanced(self._highest_fence)
+    def _advance(
+        self, record: CutRecord, reached: dict[str, int | None], call: ApiCall
+    ) -> Steps[None]:
+        began_at, following = call.env.now, record.advanced(reached, self._highest_fence)
         is_stored = yield from replace_cut_record(call, record, following)
         self._round = None
         if is_stored:

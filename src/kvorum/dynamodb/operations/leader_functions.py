@@ -533,7 +533,7 @@ def unlock_item(value: bytes | None, argument: bytes) -> Changed:
     undo = undo_of(value)
     if request.cut and changed.value != (old := unlocked(value, False)):
         added = UndoValue(request.cut, old, lock.old_expiry)
-        undo = with_undo_value(undo, added, request.removable)
+        undo = with_undo_value(undo, added, request.removable, request.skipped)
     return changed if undo is None else _keeping_undo(undo, changed)
 
 

@@ -118,12 +118,13 @@ class CutProbe(Message, tag=68):
     catalog_id: bytes
     cut: int  # The cut that new transactions join, or 0 if there has been no transaction.
     removable: int  # Undo values up to this cut are no longer needed.
+    skipped: tuple[int, int]  # See ``CutRecord.skipped``.
     round: int  # Identifies the closing of the earlier cuts, or is 0 if there is nothing to do.
     without: tuple[int, ...]  # The unreachable members, which take no part in the round.
-    # The process of the receiver whose clock the next two times refer to. None means unknown.
-    nonce: bytes
-    safe_at: int | None  # A failover reverts no transaction that was committed before this time.
-    replicated_at: int | None  # All regions have all earlier writes to atomic tables.
+    nonce: bytes  # The process of the receiver, to whose clock the following times refer.
+    # By region: a failover to it reverts no transaction that was committed before this time.
+    safe_at: dict[str, int]
+    replicated_at: int | None  # If it is known, all regions have the earlier atomic writes.
 
 
 class CutReport(Message, tag=69):

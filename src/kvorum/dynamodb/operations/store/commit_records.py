@@ -114,6 +114,6 @@ def unlock_request(
     # Compatibility with 0.8.0: it accepts only the first two fields.
     request: object = [decision, committed]
     if cut or guard_of(call).needs_cuts:
-        removable = call.node.feature(TransactionCuts).removable
-        request = Unlock(decision, committed, generation_now(call), cut, removable)
+        cuts, generation = call.node.feature(TransactionCuts), generation_now(call)
+        request = Unlock(decision, committed, generation, cut, cuts.removable, cuts.skipped)
     return call.change_request(table, key, UNLOCK_ITEM, msgspec.msgpack.encode(request))
