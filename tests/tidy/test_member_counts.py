@@ -25,7 +25,7 @@ REASONS = {
         "protocol/tables/record_counts.py": 1,
         "protocol/replicas/partition_state.py": 1,
         "features/rebalancing/paxos.py": 1,
-        "server/http_drain.py": 1,
+        "server/http_ports.py": 1,
         "dynamodb/operations/runtime.py": 1,
         "dynamodb/operations/vectors/requirements.py": 1,
     },

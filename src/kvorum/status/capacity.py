@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import documented
+from kvorum.api.openapi_schemas import documented
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.load.sizing import DISK_TARGET, FULL, Reason, Sizing, size_region
 from kvorum.model.cluster.regions import region_name, views_of

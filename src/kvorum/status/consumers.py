@@ -1,7 +1,7 @@
 """The backlogs and dead letters of all consumers and triggers, as JSON and as text."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
@@ -17,7 +17,6 @@ from kvorum.triggers.letter_counts import LetterCounts, count_dead_letters
 from kvorum.triggers.state.queries import Steps
 
 if TYPE_CHECKING:
-    from kvorum.api.admin.cluster_client import Cluster
     from kvorum.client.async_client import AsyncClient
     from kvorum.client.sync_client import Client
 
@@ -127,10 +126,14 @@ async def async_consumer_state(client: "AsyncClient", wall: int) -> ConsumerStat
 class ConsumerMonitor:
     """Reads the ``ConsumerState`` between scrapes, which must not wait for peers."""
 
-    def __init__(self, cluster: "Cluster", on_error: Callable[[Exception], object]) -> None:
+    def __init__(
+        self,
+        client: Callable[[], Awaitable["AsyncClient"]],
+        on_error: Callable[[Exception], object],
+    ) -> None:
         """``on_error`` receives an unexpected exception. The state is then unknown."""
         self._on_error = on_error
-        self._cluster = cluster
+        self._client = client
         self._task: asyncio.Task[None] | None = None
         self.latest = NO_CONSUMERS
 
@@ -141,7 +144,7 @@ class ConsumerMonitor:
 
     async def _read(self, wall: int) -> None:
         try:
-            self.latest = await async_consumer_state(await self._cluster.client(), wall)
+            self.latest = await async_consumer_state(await self._client(), wall)
         except Exception as error:
             if not isinstance(error, KvorumError):
                 self._on_error(error)

@@ -5,7 +5,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvorum.api.http.openapi_schemas import Base64, Bytes, bytes_document
+from kvorum.api.openapi_schemas import Base64, Bytes, bytes_document
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import unpack_field

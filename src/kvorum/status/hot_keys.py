@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import Bytes, bytes_document
+from kvorum.api.openapi_schemas import Bytes, bytes_document
 from kvorum.base.terminal_text import distinct_label
 from kvorum.base.text_encoding import cut_text
 from kvorum.client.ops.control_requests import make_top_request, make_topology_request

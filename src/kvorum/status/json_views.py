@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import Ack, Bytes, bytes_document, table_fields, table_type
+from kvorum.api.openapi_schemas import Ack, Bytes, bytes_document, table_fields, table_type
 from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.client import results
 from kvorum.client.results import oldest_first

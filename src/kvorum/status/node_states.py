@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import No, Yes, documented, either
+from kvorum.api.openapi_schemas import No, Yes, documented, either
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError, NotAllowed
 from kvorum.model.cluster.member_status import MemberState

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import No, Yes, either
+from kvorum.api.openapi_schemas import No, Yes, either
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.client.net.addresses import Address, parse_address
 from kvorum.errors import KvorumError
@@ -14,7 +14,6 @@ from kvorum.model.cluster.machines import count_sharing_a_machine, machines_by_m
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
-from kvorum.server.environment import Event
 from kvorum.status.availability import (
     atomic_outages,
     unavailable_tables,
@@ -312,23 +311,3 @@ def _shortened(problems: list[str]) -> list[str]:
         if omitted <= 0
         else [*problems[:PROBLEMS_SHOWN], f"and {omitted} more; run `kvorum status` to see all"]
     )
-
-
-class ShownEvent(msgspec.Struct, forbid_unknown_fields=True):
-    """An event from a node's log."""
-
-    number: int
-    at_us: int
-    warning: bool
-    name: str
-    detail: dict[str, str | int | bool]
-
-
-def event_document(event: Event) -> ShownEvent:
-    """Return the JSON view of a log event."""
-    detail = {key: _shown(value) for key, value in event.detail.items()}
-    return ShownEvent(event.number, event.wall, event.warning, event.name, detail)
-
-
-def _shown(value: object) -> str | int | bool:
-    return value if isinstance(value, str | int | bool) else str(value)

@@ -16,8 +16,8 @@ from kvorum.api.admin.server import AdminPort
 from kvorum.base.counters import OperationCounts
 from kvorum.client.net.addresses import Address
 from kvorum.server.environment import Event
+from kvorum.server.http_ports import RunningNode
 from kvorum.server.net.fd_limits import OpenFiles
-from kvorum.server.process import RunningNode
 from kvorum.status.consumers import NO_CONSUMERS, ConsumerState
 from tests.support.fakes.http_node import FakeTransport, FakeTurns, parse_replies
 from tests.support.fakes.recording import OneNode

@@ -3,9 +3,9 @@
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
-from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import ClusterFile
 from kvorum.server.tls.node_identity import Security
+from kvorum.server.tls.options import SecureOptions
 from tests.support.company_ca import replace_file, write_certificate
 
 

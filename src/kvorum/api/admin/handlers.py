@@ -7,6 +7,7 @@ from io import BytesIO
 from time import perf_counter
 from typing import Any, Final
 
+import msgspec
 from prometheus_client.exposition import choose_encoder
 
 from kvorum.api.admin.cluster_client import Cluster
@@ -43,7 +44,8 @@ from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
 from kvorum.protocol.replicas.actions import WRITE
-from kvorum.server.process import RunningNode
+from kvorum.server.environment import Event
+from kvorum.server.http_ports import RunningNode
 from kvorum.status.consumers import (
     NO_CONSUMERS,
     ConsumerMonitor,
@@ -54,7 +56,7 @@ from kvorum.status.explain import explain_document
 from kvorum.status.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
 from kvorum.status.json_views import found_document, table_document
 from kvorum.status.node_states import status_document
-from kvorum.status.overview import About, event_document, overview_document, topology_document
+from kvorum.status.overview import About, overview_document, topology_document
 from kvorum.status.repairs import repairs_document
 from kvorum.status.request_history import INTERVAL, history_document
 
@@ -82,7 +84,7 @@ class Api:
         self.cluster = cluster
         self.software = node.driver.node.software
         self.consumer_monitor = ConsumerMonitor(
-            cluster, partial(report_error, node.driver.node, "the metrics of triggers")
+            cluster.client, partial(report_error, node.driver.node, "the metrics of triggers")
         )
         self._targets = ScrapeTargets(node.member, address)
         self._encoder = MetricsEncoder()
@@ -251,3 +253,23 @@ class Api:
         )
         check_shown_size(max(map(len, found.values), default=0))
         return json_response(found_document(requested.shown, found, client.topology))
+
+
+class ShownEvent(msgspec.Struct, forbid_unknown_fields=True):
+    """An event from a node's log."""
+
+    number: int
+    at_us: int
+    warning: bool
+    name: str
+    detail: dict[str, str | int | bool]
+
+
+def event_document(event: Event) -> ShownEvent:
+    """Return the JSON view of a log event."""
+    detail = {key: _shown(value) for key, value in event.detail.items()}
+    return ShownEvent(event.number, event.wall, event.warning, event.name, detail)
+
+
+def _shown(value: object) -> str | int | bool:
+    return value if isinstance(value, str | int | bool) else str(value)

@@ -28,7 +28,7 @@ from kvorum.api.admin.data_page.record_editor import (
     open_record,
     put_value,
 )
-from kvorum.api.admin.handlers import TOP_SECONDS_MAX, Api
+from kvorum.api.admin.handlers import TOP_SECONDS_MAX, Api, ShownEvent
 from kvorum.api.admin.schemas import (
     HTML,
     JSON,
@@ -47,7 +47,8 @@ from kvorum.api.admin.schemas import (
 from kvorum.api.admin.scrape_targets import TargetGroup
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
-from kvorum.api.http.openapi_schemas import (
+from kvorum.api.http.query_string import parse_query
+from kvorum.api.openapi_schemas import (
     Document,
     answer,
     body_of,
@@ -57,13 +58,12 @@ from kvorum.api.http.openapi_schemas import (
     schema_of,
     schemas_of,
 )
-from kvorum.api.http.query_string import parse_query
 from kvorum.status.consumers import Consumer
 from kvorum.status.explain import Explained
 from kvorum.status.hot_keys import KEYS_MAX, Top
 from kvorum.status.json_views import Found, Stored, Table
 from kvorum.status.node_states import SilentNode, SpeakingNode, Status
-from kvorum.status.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
+from kvorum.status.overview import About, NodeOverview, Overview, Ring, SilentOverview
 from kvorum.status.repairs import Repairs
 from kvorum.status.request_history import History
 

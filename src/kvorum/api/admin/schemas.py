@@ -9,7 +9,7 @@ import msgspec
 from kvorum.api.http.errors import HttpProblem, error_headers
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.headers import Headers, may_be_json
-from kvorum.api.http.openapi_schemas import Yes, documented
+from kvorum.api.openapi_schemas import Yes, documented
 from kvorum.base.text_encoding import as_utf8
 from kvorum.errors import FAILURES, BadRequest, KvorumError, Throttled, TooLarge, code_of
 from kvorum.model.table_options import LONGEST_TTL_SECONDS

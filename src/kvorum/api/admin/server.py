@@ -34,7 +34,7 @@ from kvorum.model.rate_limits import BYTES, WORK
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.internal_errors import report_error
 from kvorum.protocol.request_handlers import ANY_USER, RequiredRight
-from kvorum.server.process import RunningNode
+from kvorum.server.http_ports import RunningNode
 from kvorum.wire.messages.handshake import ADMIN_PORT_SOFTWARE
 
 CONNECTIONS_MAX: Final = 200

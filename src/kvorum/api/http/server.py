@@ -24,9 +24,9 @@ from kvorum.api.http.host_check import is_listed_host, is_network_host
 from kvorum.base.config import NodeConfig
 from kvorum.client.net.addresses import Address
 from kvorum.protocol.tenancy.tenants import address_tenant, largest_tenants
+from kvorum.server.http_ports import RunningNode
 from kvorum.server.net.listen import serve, stop_listening
 from kvorum.server.node_driver import NodeDriver
-from kvorum.server.process import RunningNode
 
 TIMEOUT_CHECK_SECONDS: Final = 1.0
 CLIENT_CHECK_US: Final = 10_000_000  # How often the clients of running requests are noted.

@@ -5,7 +5,6 @@ node in the same event loop iteration. The response frame is translated back int
 therefore follow the same rules, and the node implements only the native protocol.
 """
 
-from collections import defaultdict
 from functools import partial
 from typing import Final, Self
 
@@ -17,12 +16,9 @@ from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.api.http.headers import Headers
 from kvorum.api.http.request_parser import DISCARDED_BODY_BYTES_MAX
-from kvorum.api.http.server import HttpServer
 from kvorum.api.rest.change_stream import reconnect_response
-from kvorum.api.rest.checkpoints import Checkpoints
 from kvorum.api.rest.headers import SINGLE_HEADERS
-from kvorum.api.rest.put_ids import PutIdGenerator
-from kvorum.api.rest.responses import NodeNames, answer_problem
+from kvorum.api.rest.port import RestPort
 from kvorum.api.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.api.rest.tables import JSON_FIELDS
 from kvorum.api.rest.url_parsing import CHANGES, INDEX, OPENAPI, TABLE, RequestHead, parse_target
@@ -32,11 +28,9 @@ from kvorum.base.overrides import override
 from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.rate_limits import LIMITS, USER_LIMITS
-from kvorum.model.tables import TableSettings
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
-from kvorum.protocol.requests.call_limit import CallLimit
+from kvorum.server.http_ports import RunningNode
 from kvorum.server.node_driver import NodeDriver
-from kvorum.server.process import RunningNode
 
 # The response to a DynamoDB client that connects to this port by mistake. It has DynamoDB's error
 # format, so that the AWS SDKs display the message.
@@ -49,7 +43,7 @@ WRONG_PORT_FOR_DYNAMODB: Final = HttpResponse(
 )
 
 
-class RestApi(HttpServer):
+class RestApi(RestPort):
     """The REST API of one node."""
 
     def __init__(self, driver: NodeDriver, config: NodeConfig, loopback: bool) -> None:
@@ -57,14 +51,9 @@ class RestApi(HttpServer):
         self.single_headers = (
             SINGLE_HEADERS if self.access is None else (*SINGLE_HEADERS, b"authorization")
         )
-        self.put_ids = PutIdGenerator(driver.env.entropy)
-        self.checkpoints = Checkpoints(driver)
         self._pages = WebPages(config.http_origins)
-        # Each table has its own limit, so that an unavailable table does not slow down the others.
-        self.call_limits = defaultdict[bytes, CallLimit](partial(CallLimit, driver.node))
-        self.names = NodeNames(self._name_of)
         index = {"kvorum": driver.node.software, "node": driver.node.name, "api": "/openapi.json"}
-        self.fixed = {  # Responses that never change, by route.
+        self.fixed = {
             route: HttpResponse(200, JSON_FIELDS, msgspec.json.encode(document) + b"\n")
             for route, document in ((INDEX, index), (OPENAPI, openapi(config)))
         }
@@ -73,27 +62,6 @@ class RestApi(HttpServer):
     def of_node(cls, node: RunningNode, address: Address) -> Self:
         """Create the API for a running node. ``address`` is where the API listens."""
         return cls(node.driver, node.config, is_loopback(address.host))
-
-    def _name_of(self, member: int) -> str:
-        entry = self.driver.node.ring.member(member)
-        return entry.name if entry is not None else str(member)
-
-    def table_named(self, name: str) -> TableSettings | None:
-        return self.driver.node.registry.by_name(name)
-
-    def table_id(self, name: bytes) -> bytes:
-        """Return the id of the named table. Raises ``HttpProblem`` if it does not exist."""
-        settings = self.driver.node.registry.by_name(name.decode("latin-1"))
-        if settings is None:
-            shown = name[:128].decode("utf-8", "backslashreplace")
-            raise HttpProblem("unknown_table", f"there is no table {shown!r}")
-        return settings.id
-
-    @override
-    def answer_problem(self, problem: HttpProblem) -> HttpResponse:
-        return answer_problem(
-            problem.code, problem.detail, allow=problem.allow, wait_ms=problem.wait_ms
-        )
 
     @override
     def answer_rejection(

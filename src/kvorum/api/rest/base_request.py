@@ -8,8 +8,9 @@ from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.api.http.headers import accepts_gzip
 from kvorum.api.http.liveness_check import POLL_SECONDS
+from kvorum.api.rest.query_options import Options
 from kvorum.api.rest.responses import answer_failure, answer_problem, problem_code
-from kvorum.api.rest.url_parsing import Options, RequestHead
+from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT

@@ -16,10 +16,11 @@ from kvorum.api.http.basic_auth import check, raise_if_refused
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.headers import require_json
-from kvorum.api.http.openapi_schemas import Ack
+from kvorum.api.openapi_schemas import Ack
 from kvorum.api.rest.base_request import AdmittedRequest
 from kvorum.api.rest.headers import PutId, refuse_replace_with_context
 from kvorum.api.rest.put_ids import SentPut
+from kvorum.api.rest.query_options import parse_options
 from kvorum.api.rest.request_schemas import (
     Operation,
     check_fields,
@@ -44,7 +45,7 @@ from kvorum.api.rest.responses import (
     sibling_document,
     time_text,
 )
-from kvorum.api.rest.url_parsing import RequestHead, parse_options
+from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
 from kvorum.base.text_encoding import to_base64url
 from kvorum.client.api.crdt_types import document_of

@@ -38,13 +38,14 @@ from msgspec import UNSET, UnsetType
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.headers import Headers
-from kvorum.api.http.openapi_schemas import Bytes, Yes, bytes_document
 from kvorum.api.http.query_string import int_parameter, parse_query
+from kvorum.api.openapi_schemas import Bytes, Yes, bytes_document
 from kvorum.api.rest.base_request import NodeRequest, StreamedRequest
 from kvorum.api.rest.checkpoints import Checkpoint, IssuedId, position_of
 from kvorum.api.rest.event_ids import EventId, parse_event_id
+from kvorum.api.rest.query_options import WAIT_SECONDS_MAX
 from kvorum.api.rest.responses import problem_code
-from kvorum.api.rest.url_parsing import CHANGES, WAIT_SECONDS_MAX, RequestHead, parse_target
+from kvorum.api.rest.url_parsing import CHANGES, RequestHead, parse_target
 from kvorum.base.overrides import override
 from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import CHANGES_LOST, FAILURES, QUORUM_NOT_MET, THROTTLED, QuorumNotMet

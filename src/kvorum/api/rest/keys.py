@@ -24,6 +24,13 @@ from kvorum.api.rest.headers import (
     wants_trace,
 )
 from kvorum.api.rest.put_ids import SentPut
+from kvorum.api.rest.query_options import (
+    DELETE_OPTIONS,
+    PUT_OPTIONS,
+    TOUCH_OPTIONS,
+    Options,
+    parse_options,
+)
 from kvorum.api.rest.responses import (
     NO_VALUE_ETAG,
     answer_get,
@@ -33,14 +40,7 @@ from kvorum.api.rest.responses import (
     trace_lines,
     value_etag,
 )
-from kvorum.api.rest.url_parsing import (
-    DELETE_OPTIONS,
-    PUT_OPTIONS,
-    TOUCH_OPTIONS,
-    Options,
-    RequestHead,
-    parse_options,
-)
+from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
 from kvorum.features.request_tracing import Tracer
 from kvorum.model.quorum import Resolution

@@ -11,12 +11,12 @@ from typing import Final
 import msgspec
 
 from kvorum.api.http.errors import HttpProblem
-from kvorum.api.http.openapi_schemas import bytes_document
 from kvorum.api.http.query_string import int_parameter
+from kvorum.api.openapi_schemas import bytes_document
 from kvorum.api.rest.batch import fill_get_outcome
+from kvorum.api.rest.query_options import flag
 from kvorum.api.rest.response_schemas import Row
 from kvorum.api.rest.responses import NodeNames
-from kvorum.api.rest.url_parsing import flag
 from kvorum.base.overrides import override
 from kvorum.errors import QuorumNotMet
 from kvorum.features.ranges.range_read import PAGE_ROWS_MAX

@@ -14,8 +14,9 @@ from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.http.headers import etag_matches
 from kvorum.api.rest.keys import KeyGet
+from kvorum.api.rest.query_options import Options
 from kvorum.api.rest.responses import answer_problem
-from kvorum.api.rest.url_parsing import Options, RequestHead
+from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
 from kvorum.errors import code_of
 from kvorum.model.users import AccessLevel

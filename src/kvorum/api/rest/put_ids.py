@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.api.rest.headers import PutId
-from kvorum.api.rest.url_parsing import Options
+from kvorum.api.rest.query_options import Options
 from kvorum.errors import EXPIRED, NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
 from kvorum.model.records.record import REPEATABLE
 from kvorum.protocol.node import Node

@@ -12,9 +12,9 @@ from msgspec import UNSET, UnsetType
 
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.headers import is_plain
-from kvorum.api.http.openapi_schemas import Bytes, documented
+from kvorum.api.openapi_schemas import Bytes, documented
 from kvorum.api.rest.headers import PutId, decode_context, parse_put_id
-from kvorum.api.rest.url_parsing import (
+from kvorum.api.rest.query_options import (
     DELETE_OPTIONS,
     DURABILITIES,
     FOREVER,

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvorum.api.http.openapi_schemas import Ack, Bytes, Yes, documented, table_fields, table_type
+from kvorum.api.openapi_schemas import Ack, Bytes, Yes, documented, table_fields, table_type
 from kvorum.client.inspection_results import TableDescription
 from kvorum.errors import FAILURES
 

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 from kvorum import __version__
 from kvorum.api.http.errors import RETRY_AFTER_SECONDS, HttpProblem
 from kvorum.api.http.exchange import FixedExchange, HttpExchange
-from kvorum.api.http.openapi_schemas import (
+from kvorum.api.http.query_string import parse_query
+from kvorum.api.openapi_schemas import (
     SCHEMA_REF_PREFIX,
     Document,
     answer,
@@ -22,7 +23,6 @@ from kvorum.api.http.openapi_schemas import (
     schema_of,
     schemas_of,
 )
-from kvorum.api.http.query_string import parse_query
 from kvorum.api.rest import request_schemas
 from kvorum.api.rest.batch import BatchRequest
 from kvorum.api.rest.change_stream import Changed, change_feed_request
@@ -30,28 +30,30 @@ from kvorum.api.rest.crdt_updates import Change, KeyChange
 from kvorum.api.rest.keys import KeyGet, KeyPut
 from kvorum.api.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, ListingRequest
 from kvorum.api.rest.long_poll import WaitingGet
+from kvorum.api.rest.query_options import (
+    DELETE_OPTIONS,
+    FOREVER,
+    NUMBERS,
+    PUT_OPTIONS,
+    READ_OPTIONS,
+    TOUCH_OPTIONS,
+    WAIT_SECONDS_MAX,
+    parse_options,
+)
 from kvorum.api.rest.request_schemas import Context, PutIdText
 from kvorum.api.rest.response_schemas import KINDS, Keys, Problem, Results, Siblings, Table, Tables
 from kvorum.api.rest.tables import DropTableRequest, GetTableRequest, ListTablesRequest, TableChange
 from kvorum.api.rest.url_parsing import (
     BATCH,
     CHANGES,
-    DELETE_OPTIONS,
-    FOREVER,
     INDEX,
     KEY,
     KEYS,
-    NUMBERS,
     OPENAPI,
-    PUT_OPTIONS,
-    READ_OPTIONS,
     SERVER,
     TABLE,
     TABLES,
-    TOUCH_OPTIONS,
-    WAIT_SECONDS_MAX,
     RequestHead,
-    parse_options,
 )
 from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import DurabilityName

@@ -14,7 +14,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
-from kvorum.api.http.openapi_schemas import bytes_document
+from kvorum.api.openapi_schemas import bytes_document
 from kvorum.cli.cluster.node_statuses import tables_of
 from kvorum.cli.data.export import atomic_output
 from kvorum.cli.framework.common_options import (

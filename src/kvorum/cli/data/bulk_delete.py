@@ -9,7 +9,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from kvorum.api.http.openapi_schemas import bytes_document
+from kvorum.api.openapi_schemas import bytes_document
 from kvorum.cli.data.key_lines import Readings, is_from_json
 from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from kvorum.api.http.openapi_schemas import bytes_document
+from kvorum.api.openapi_schemas import bytes_document
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, TableName, Yes, connect_to
 from kvorum.cli.framework.output import out, require_consent, shown
 from kvorum.cli.framework.time_arguments import local_text

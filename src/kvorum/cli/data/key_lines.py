@@ -16,7 +16,7 @@ from typing import IO, Final
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import Bytes
+from kvorum.api.openapi_schemas import Bytes
 from kvorum.base.bounded_input import CONFIGURATION_BYTES_MAX, read_stream
 from kvorum.base.file_errors import using
 from kvorum.base.terminal_text import unescaped_bytes

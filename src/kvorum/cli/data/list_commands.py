@@ -5,7 +5,7 @@ from typing import Annotated
 
 import msgspec
 
-from kvorum.api.http.openapi_schemas import bytes_document
+from kvorum.api.openapi_schemas import bytes_document
 from kvorum.cli.data.export import record_line
 from kvorum.cli.data.key_commands import elements_text
 from kvorum.cli.framework.common_options import (

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Annotated
 
-from kvorum.api.http.openapi_schemas import bytes_document
+from kvorum.api.openapi_schemas import bytes_document
 from kvorum.cli.data.key_commands import elements_text
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,

@@ -38,7 +38,8 @@ from kvorum.model.quorum import Durability
 from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data
 from kvorum.server.disk.engine_registry import VOLATILE, development_engine
-from kvorum.server.process import NodeOptions, RunningNode, Service, run_node
+from kvorum.server.http_ports import RunningNode, Service
+from kvorum.server.process import NodeOptions, run_node
 from kvorum.server.signals import Signals
 
 NODE: Final = "a"

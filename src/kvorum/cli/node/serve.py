@@ -32,15 +32,10 @@ from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.server.disk.datadir import check_unlocked
 from kvorum.server.disk.engine_registry import VOLATILE
-from kvorum.server.process import (
-    NodeOptions,
-    RunningNode,
-    SecureOptions,
-    Service,
-    check_machine,
-    run_node,
-)
+from kvorum.server.http_ports import RunningNode, Service
+from kvorum.server.process import NodeOptions, check_machine, run_node
 from kvorum.server.signals import Signals, StoppedEarly
+from kvorum.server.tls.options import SecureOptions
 
 if TYPE_CHECKING:
     from kvorum.api.http.server import HttpServer

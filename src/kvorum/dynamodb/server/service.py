@@ -27,8 +27,8 @@ from kvorum.dynamodb.server.exchange import DynamoExchange, error_response
 from kvorum.dynamodb.server.runtime import ServerRuntime
 from kvorum.errors import FAILURES
 from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.server.http_ports import RunningNode
 from kvorum.server.node_driver import NodeDriver
-from kvorum.server.process import RunningNode
 
 # HTTP errors that are not the client's fault. They are translated to errors that AWS SDKs retry.
 TRANSIENT_PROBLEMS: Final = ("stopping", "overloaded", "request_timeout")

@@ -16,7 +16,7 @@ import ipaddress
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -39,10 +39,8 @@ from kvorum.client.net.credentials import (
 from kvorum.client.net.tls import NODE_URI
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.node_names import certifies
+from kvorum.server.tls.options import SecureOptions
 from kvorum.server.tls.peer_trust import PeerTrust
-
-if TYPE_CHECKING:
-    from kvorum.server.process import SecureOptions
 
 # The CA's validity period is so long that even a node with a wrong clock accepts the CA. A node's
 # own certificate is renewed daily, but must stay valid for as long as the node might run without
@@ -177,7 +175,7 @@ def _make_ca(
     )
 
 
-def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) -> Credentials:
+def credentials_of(options: SecureOptions, member: str, hosts: Iterable[str]) -> Credentials:
     """Load a node's certificate, or issue one if the file contains the CA's key.
 
     Raises ``SettingsInvalid`` if the certificate is missing, invalid or meant for another node.

@@ -25,12 +25,12 @@ from kvorum.server.audit_log import AuditFile
 from kvorum.server.tls import certificates
 from kvorum.server.tls.contexts import Contexts
 from kvorum.server.tls.open_peers import OpenPeers
+from kvorum.server.tls.options import SecureOptions
 from kvorum.server.tls.transport import Accept, HandshakeQueue, InboundTls, OutboundTls
 
 if TYPE_CHECKING:
     from kvorum.server.net.outbound import OutboundConnection
     from kvorum.server.node_driver import NodeDriver
-    from kvorum.server.process import SecureOptions
 
 FILE_CHECK_SECONDS: Final = 10.0
 CLIENT_CHECK_SECONDS: Final = 10.0
@@ -44,7 +44,7 @@ class Security:
     """A node's certificates, and the TLS contexts for all its connections."""
 
     def __init__(
-        self, options: "SecureOptions", member: str, hosts: Iterable[str], plain_too: bool
+        self, options: SecureOptions, member: str, hosts: Iterable[str], plain_too: bool
     ) -> None:
         """Load the certificates. ``hosts`` are the node's names and addresses.
 

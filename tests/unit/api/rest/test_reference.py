@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.api.rest.query_options import DELETE_OPTIONS, PUT_OPTIONS, READ_OPTIONS
 from kvorum.api.rest.response_schemas import KINDS
 from kvorum.api.rest.routes import openapi
-from kvorum.api.rest.url_parsing import DELETE_OPTIONS, PUT_OPTIONS, READ_OPTIONS
 from kvorum.base.config import NodeConfig
 
 ROOT = Path(__file__).parents[4]

@@ -5,18 +5,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.api.http.errors import HttpProblem
+from kvorum.api.rest.query_options import NO_OPTIONS, PUT_OPTIONS, READ_OPTIONS, parse_options
 from kvorum.api.rest.url_parsing import (
     BATCH,
     INDEX,
     KEY,
     KEYS,
-    NO_OPTIONS,
     OPENAPI,
-    PUT_OPTIONS,
-    READ_OPTIONS,
     TABLE,
     TABLES,
-    parse_options,
     parse_query,
     parse_target,
     percent_decoded,

@@ -9,13 +9,13 @@ from cryptography import x509
 
 from kvorum.client.net.credentials import NODE, blocks_in
 from kvorum.errors import SettingsInvalid
-from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import (
     LOCAL_HOSTS,
     credentials_of,
     read_cluster_file,
     read_foreign_file,
 )
+from kvorum.server.tls.options import SecureOptions
 from tests.support.command_line import kvorum
 
 

@@ -14,7 +14,6 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import blocks_in, lasting_ca, read_connection_config
 from kvorum.client.net.tls import TlsFailed, TlsStream
 from kvorum.errors import SettingsInvalid
-from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import (
     ClusterFile,
     finished,
@@ -26,6 +25,7 @@ from kvorum.server.tls.certificates import (
     rotated,
 )
 from kvorum.server.tls.node_identity import Security
+from kvorum.server.tls.options import SecureOptions
 from tests.support.company_ca import replace_file
 
 

@@ -16,9 +16,9 @@ from unittest.mock import Mock
 import pytest
 
 from kvorum.client.net.tls import TlsFailed, TlsStream
-from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import new_cluster
 from kvorum.server.tls.node_identity import Security
+from kvorum.server.tls.options import SecureOptions
 from kvorum.server.tls.transport import InboundTls
 from kvorum.wire.codec import decode_reply
 from kvorum.wire.framing import LENGTH_BYTES

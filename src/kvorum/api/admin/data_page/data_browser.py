@@ -13,8 +13,8 @@ from kvorum.api.admin.data_page import item_browser
 from kvorum.api.admin.data_page.item_attributes import Attribute, attributes_of
 from kvorum.api.admin.schemas import Encoding, Key, Request, TableName, decoded, json_response
 from kvorum.api.http.exchange import HttpResponse
-from kvorum.api.http.openapi_schemas import Bytes, bytes_document, documented
 from kvorum.api.http.query_string import int_parameter
+from kvorum.api.openapi_schemas import Bytes, bytes_document, documented
 from kvorum.base.text_encoding import cut_text, from_base64url, to_base64url
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.dynamodb import Item, ItemTable

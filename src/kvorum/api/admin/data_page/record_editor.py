@@ -21,7 +21,7 @@ from kvorum.api.admin.schemas import (
     requested_key,
 )
 from kvorum.api.http.exchange import HttpResponse
-from kvorum.api.http.openapi_schemas import Bytes, bytes_document
+from kvorum.api.openapi_schemas import Bytes, bytes_document
 from kvorum.client.arguments import CURRENT_VALUES, PutOptions, content_type_bytes, table_name
 from kvorum.client.ops.requests import make_change, make_put
 from kvorum.client.results import live_versions, oldest_first

@@ -26,7 +26,7 @@ from kvorum.model.tables import is_internal
 from kvorum.protocol.background.share import FULL_SHARE
 from kvorum.protocol.connections.client_watch import OLD_KEY, PLAIN_CLIENT, TLS_CLIENT
 from kvorum.protocol.inspection.status import summary_of
-from kvorum.server.process import RunningNode
+from kvorum.server.http_ports import RunningNode
 from kvorum.status.consumers import Consumer, ConsumerState, consumer_document
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.triggers.backlog import TRIGGER

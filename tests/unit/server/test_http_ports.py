@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.server.http_drain import is_behind_load_balancer
+from kvorum.server.http_ports import is_behind_load_balancer
 from tests.support.fakes.admin import idle_node
 from tests.support.fakes.http_node import HttpNode
 from tests.support.fakes.recording import OneNode
