@@ -18,7 +18,7 @@ from botocore.exceptions import ClientError
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import Failure
 from kvorum.dynamodb.operations.leader_functions import register_functions
-from kvorum.dynamodb.operations.vectors.owner import VectorSearch
+from kvorum.dynamodb.operations.vectors.feature import VectorSearch
 from kvorum.dynamodb.server.service import DynamoApi
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET

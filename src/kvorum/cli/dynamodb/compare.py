@@ -12,9 +12,8 @@ from kvorum.dynamodb.move.comparison import ItemComparison, Kind
 from kvorum.dynamodb.move.direction import check_repairable
 from kvorum.dynamodb.move.progress import PROGRESS_TABLE
 from kvorum.dynamodb.move.remote.copier import Copier
-from kvorum.dynamodb.move.remote.endpoint import DENIED
 from kvorum.dynamodb.move.remote.equality import KEY, definition_of, key_text, stream_of
-from kvorum.dynamodb.move.remote.errors import RequestFailed
+from kvorum.dynamodb.move.remote.errors import DENIED, RequestFailed
 from kvorum.dynamodb.move.remote.table import GET_ITEMS_MAX, RemoteTable, cost_text
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 from kvorum.errors import SettingsInvalid

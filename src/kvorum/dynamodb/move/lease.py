@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from uuid import uuid4
 
 from kvorum.dynamodb.move.progress import Progress, progress_key
-from kvorum.dynamodb.move.remote.endpoint import IN_DOUBT_SECONDS
-from kvorum.dynamodb.move.remote.errors import RequestFailed
+from kvorum.dynamodb.move.remote.errors import IN_DOUBT_SECONDS, RequestFailed
 from kvorum.errors import InUse
 
 if TYPE_CHECKING:

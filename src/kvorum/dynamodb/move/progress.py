@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import msgspec
 from msgspec.structs import replace
 
-from kvorum.dynamodb.move.remote.endpoint import NOT_FOUND
-from kvorum.dynamodb.move.remote.errors import RequestFailed
+from kvorum.dynamodb.move.remote.errors import NOT_FOUND, RequestFailed
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 
 if TYPE_CHECKING:

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from kvorum.dynamodb.move.progress import Shard, StreamPosition
-from kvorum.dynamodb.move.remote.endpoint import NOT_FOUND
-from kvorum.dynamodb.move.remote.errors import RequestFailed
+from kvorum.dynamodb.move.remote.errors import NOT_FOUND, RequestFailed
 from kvorum.dynamodb.move.threads import run_all
 from kvorum.dynamodb.operations.schema.attribute_values import Item
 

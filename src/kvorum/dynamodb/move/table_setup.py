@@ -3,9 +3,8 @@
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.dynamodb.move.progress import PROGRESS_TABLE
-from kvorum.dynamodb.move.remote.endpoint import NOT_FOUND
 from kvorum.dynamodb.move.remote.equality import KEY, definition_of, stream_of
-from kvorum.dynamodb.move.remote.errors import RequestFailed
+from kvorum.dynamodb.move.remote.errors import NOT_FOUND, RequestFailed
 from kvorum.dynamodb.move.remote.table import RemoteTable
 from kvorum.errors import SettingsInvalid
 

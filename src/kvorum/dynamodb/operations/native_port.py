@@ -17,7 +17,7 @@ from kvorum.dynamodb.operations.cut_feature import TransactionCuts
 from kvorum.dynamodb.operations.leader_functions import register_functions
 from kvorum.dynamodb.operations.runtime import ApiRuntime
 from kvorum.dynamodb.operations.store.index_maintenance import ITEM_END
-from kvorum.dynamodb.operations.vectors.owner import VectorSearch
+from kvorum.dynamodb.operations.vectors.feature import VectorSearch
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.errors import Failure, invalid
 from kvorum.dynamodb.operations.runtime import Steps
-from kvorum.dynamodb.operations.vectors.owner import VectorSearch
+from kvorum.dynamodb.operations.vectors.feature import VectorSearch
 from kvorum.dynamodb.operations.vectors.requirements import NEEDS_NUMPY, SEARCH_TIMEOUTS
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.protocol.peers.queries import NoResponse

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from kvorum.dynamodb.operations.vectors import cache, vector_set
-from kvorum.dynamodb.operations.vectors.owner import VectorSearch
+from kvorum.dynamodb.operations.vectors.feature import VectorSearch
 from kvorum.dynamodb.operations.vectors.vector_set import VectorSet
 from tests.support.fakes.vectors import NAME, VectorTable, item, vector_index
 
