@@ -27,8 +27,8 @@ TESTS_OF: Final = {
     "README.md": "docs/test_*.py",
 }
 GENERATED_PAGES: Final = tuple(
-    Path("docs/reference", name)
-    for name in ("alerts.md", "cli.md", "events.md", "metrics.md", "settings.md")
+    Path("docs/reference", f"{name}.md")
+    for name in ("alerts", "cli", "events", "http-routes", "metrics", "python-calls", "settings")
 )
 PAGE_IS_CURRENT: Final = TESTS / "unit/cli/test_reference.py::test_generated_page_is_up_to_date"
 _PARAMETERS: Final = "simulation/api/test_parameters.py"

@@ -1,4 +1,4 @@
-"""Generate the reference pages for commands, settings and metrics from the source code.
+"""Generate the reference pages that list names, such as commands and settings, from the source.
 
 ``python -m scripts.reference`` writes the pages. A test checks that they are up to date.
 """
@@ -14,6 +14,7 @@ from kvorum.cli.framework.help import argument_text, paragraphs_of
 from kvorum.cli.framework.parser import Parameter, parameters_of
 from kvorum.cli.framework.registry import NAMES, Command
 from kvorum.model.table_options import FIXED_AT_CREATION, OPTIONS
+from scripts import http_routes, python_calls
 from scripts.monitoring_pages import alerts_page, events_page
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"
@@ -128,7 +129,9 @@ def pages() -> dict[str, str]:
         "alerts.md": f"{GENERATED_NOTICE}\n{alerts_page()}",
         "cli.md": cli_page(),
         "events.md": f"{GENERATED_NOTICE}\n{events_page()}",
+        "http-routes.md": f"{GENERATED_NOTICE}\n{http_routes.page()}",
         "metrics.md": metrics_page(),
+        "python-calls.md": f"{GENERATED_NOTICE}\n{python_calls.page()}",
         "settings.md": settings_page(),
     }
 

@@ -165,12 +165,11 @@ def output_of(*command, **options):
 
 
 @requires("node")
-def test_node_program_of_the_manual_chains_conditional_writes_and_a_long_poll(nodes, tmp_path):
-    manual = (Path(__file__).parents[2] / "docs" / "reference" / "http.md").read_text()
-    (tmp_path / "seats.mjs").write_text(manual.partition("// seats.mjs\n")[2].partition("```")[0])
-    printed = output_of("node", tmp_path / "seats.mjs", nodes.http_url("a")).splitlines()
+def test_node_example_chains_conditional_writes_and_a_long_poll(nodes):
+    example = Path(__file__).parents[2] / "examples" / "seats.mjs"
+    printed = output_of("node", example, nodes.http_url("a")).splitlines()
     assert printed == ["404 204 412 conflict", "cleo"]
-    assert all(f"`{line}`" in manual for line in printed)
+    assert all(f"`{line}`" in example.read_text() for line in printed)
 
 
 @requires("go")

@@ -113,10 +113,6 @@ def two_seconds_of_sound():
     return file.getvalue()
 
 
-def test_manual_shows_the_example_page():
-    assert f"```html\n{EXAMPLE}```" in (ROOT / "docs" / "browsers.md").read_text()
-
-
 @pytest.mark.parametrize("route", ["direct", pytest.param("haproxy", marks=requires("haproxy"))])
 def test_example_page_misses_nothing_through_a_reload_and_an_outage(tmp_path, route):
     with ExitStack() as stack:
@@ -230,7 +226,7 @@ def test_replacements_for_event_source_miss_nothing_through_a_stop_and_a_crash(t
 
 
 def test_page_gets_an_existing_value_at_once_and_the_manuals_loop_waits_for_changes(tmp_path):
-    manual = (ROOT / "docs" / "browsers.md").read_text()
+    manual = (ROOT / "docs" / "reference" / "http.md").read_text()
     (watch,) = re.findall(r"async function watch.*?\n}\n", manual, re.DOTALL)
     with (
         web_server(tmp_path) as origin,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.compatibility.interface import NEEDS, Interface, Promises
 
-PYTHON_REFERENCE = "docs/reference/python.md"
+PYTHON_REFERENCE = "docs/reference/python*.md"
 OPTION = re.compile(r"(?<!needs )--[\w-]+")
 NAME = re.compile(r"[A-Za-z_]\w*")
 
@@ -22,8 +22,9 @@ def documented(offered: Interface, root: Path) -> Interface:
     manual = "\n".join(texts)
     code = _code_in(manual)
     names = set(NAME.findall(code))
-    # A word such as ``send`` may have another meaning, unless it follows a dot or is on this page.
-    attributes = set(NAME.findall(_code_in((root / PYTHON_REFERENCE).read_text(encoding="utf-8"))))
+    # A word such as ``send`` may have another meaning, unless it follows a dot or is on these pages.
+    reference = "\n".join(page.read_text(encoding="utf-8") for page in root.glob(PYTHON_REFERENCE))
+    attributes = set(NAME.findall(_code_in(reference)))
     attributes |= {"__enter__", "__aenter__", *re.findall(r"\.(\w+)", code)}
     options = set(OPTION.findall(manual))
     return {

@@ -332,7 +332,8 @@ def anchors(page: Path) -> set[str]:
 
 @pytest.mark.parametrize("module", ["kvorum", "kvorum.triggers", "kvorum.testing"])
 def test_every_exported_name_is_in_the_python_reference(module: str) -> None:
-    page = (ROOT / "docs" / "reference" / "python.md").read_text(encoding="utf-8")
+    pages = (ROOT / "docs" / "reference").glob("python*.md")
+    page = "\n".join(path.read_text(encoding="utf-8") for path in pages)
     # A name counts only if it begins a code span outside of the examples.
     named = set(re.findall(r"`(?:kvorum\.)?(\w+)[^`\n]*`", FENCE.sub("", page)))
     exported = import_module(module).__all__

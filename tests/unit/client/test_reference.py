@@ -12,7 +12,7 @@ import kvorum
 from scripts import unasync
 
 ROOT = Path(__file__).resolve().parent.parent.parent.parent
-PAGE = (ROOT / "docs" / "reference" / "python.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "reference" / "python-calls.md").read_text(encoding="utf-8")
 
 
 def arguments(call: Callable[..., Any]) -> list[str]:
@@ -27,26 +27,21 @@ def arguments(call: Callable[..., Any]) -> list[str]:
 
 
 def calls() -> Iterator[tuple[str, Callable[..., Any]]]:
+    yield "connect", kvorum.connect
+    yield "aconnect", kvorum.aconnect
     for owner, kind in (("client", kvorum.Client), ("table", kvorum.Table)):
         for name, call in inspect.getmembers(kind, inspect.isfunction):
             if not name.startswith("_"):
                 yield f"{owner}.{name}", call
 
 
-def options() -> str:
-    """Return the shared options, which the page documents once instead of for each method."""
-    return "".join(re.findall(r"^\| (`\w+=[^|]*)\|", PAGE, re.MULTILINE))
-
-
 @pytest.mark.parametrize(("name", "call"), [pytest.param(*one, id=one[0]) for one in calls()])
 def test_reference_documents_each_method_with_its_arguments(
     name: str, call: Callable[..., Any]
 ) -> None:
-    lines = [line for line in PAGE.splitlines() if f"`{name}(" in line]
-    assert lines, f"docs/reference/python.md does not say what {name} does"
-    assert [
-        parameter for parameter in arguments(call) if parameter not in lines[0] + options()
-    ] == []
+    entry = re.search(rf"^- `{name}\((.*?)\)`: \S", PAGE, re.MULTILINE)
+    assert entry, f"docs/reference/python-calls.md does not say what {name} does"
+    assert [parameter for parameter in arguments(call) if parameter not in entry[1]] == []
 
 
 @pytest.mark.long
@@ -54,11 +49,3 @@ def test_reference_documents_each_method_with_its_arguments(
 def test_generated_blocking_client_matches_the_asyncio_client(name: str) -> None:
     generated = (unasync.FOLDER / name).read_text()
     assert generated == unasync.blocking(name), "make it anew: python -m scripts.unasync"
-
-
-@pytest.mark.parametrize("connect", [kvorum.connect, kvorum.aconnect])
-def test_reference_documents_the_arguments_of_connect(connect: Callable[..., Any]) -> None:
-    parameters = [
-        parameter for parameter in inspect.signature(connect).parameters if parameter != "addresses"
-    ]
-    assert [parameter for parameter in parameters if f"`{parameter}=" not in PAGE] == []

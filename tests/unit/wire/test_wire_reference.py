@@ -27,7 +27,7 @@ TEXT = (Path(__file__).parents[3] / "docs" / "reference" / "wire.md").read_text(
 )
 def test_reference_documents_each_client_message(message: type[Message]) -> None:
     fields = ", ".join(message.__struct_fields__)
-    row = f"| {message.__struct_config__.tag} | `{message.__name__}` | {fields} |"
+    row = f"- {message.__struct_config__.tag} `{message.__name__}`: {fields}"
     assert row in TEXT.splitlines(), f"write this row into wire.md: {row}"
 
 
@@ -35,7 +35,7 @@ def test_reference_documents_each_frame_kind() -> None:
     numbers = {name: value for name, value in vars(framing).items() if isinstance(value, int)}
     for name, number in numbers.items():
         if not name.startswith("PROTOCOL") and "BYTES" not in name:
-            assert re.search(rf"^\| 0x{number:02x} \| {name} \|", TEXT, re.M | re.I), name
+            assert re.search(rf"\b0x{number:02x} {name}\b", TEXT, re.I), name
 
 
 def test_reference_states_the_correct_header_sizes() -> None:
@@ -50,7 +50,7 @@ def test_reference_states_the_correct_header_sizes() -> None:
 
 
 def test_reference_documents_each_error_code() -> None:
-    codes = TEXT[TEXT.index("| Code |") :]
-    assert re.findall(r"^\| (\d+) \|", codes, re.M) == [
+    codes = TEXT[TEXT.index("### Error codes") :]
+    assert re.findall(r"^(\d+)\. ", codes, re.M) == [
         str(code) for code in range(BAD_REQUEST, OUT_OF_ORDER + 1)
     ]

@@ -678,8 +678,8 @@ class TableCalls(AnyTable[V]):
           early. Later pages grow to the full size.
 
         Records are fetched in pages of up to 1,000. Each record is as up to date as a get would
-        have returned it when the iteration began, but together they are not a snapshot. Values that
-        this client writes during the iteration are not yielded.
+        have returned it when the iteration began, but together they are not a snapshot. Records
+        that this client creates during the iteration are not yielded.
 
         ``r``, ``sloppy`` and the errors are as in ``get``. A sloppy read that may lack records
         issues an ``IncompleteReadWarning``.

@@ -11,7 +11,7 @@ from kvorum.api.rest.routes import openapi
 from kvorum.base.config import NodeConfig
 
 ROOT = Path(__file__).parents[4]
-TEXT = (ROOT / "docs" / "reference" / "http.md").read_text()
+TEXT = "".join(path.read_text() for path in (ROOT / "docs" / "reference").glob("http*.md"))
 SOURCES = "".join(path.read_text() for path in (ROOT / "src/kvorum/api/rest").glob("*.py"))
 
 
@@ -32,7 +32,7 @@ def test_source_raises_only_registered_error_codes() -> None:
 
 @pytest.mark.parametrize("name", sorted({*READ_OPTIONS, *PUT_OPTIONS, *DELETE_OPTIONS}))
 def test_reference_documents_every_query_parameter(name: str) -> None:
-    assert re.search(rf"^\| `{name}` \|", TEXT, re.M)
+    assert re.search(rf"^- `{name}`.*: \S", TEXT, re.M)
 
 
 def test_reference_documents_every_kvorum_header() -> None:
