@@ -17,7 +17,7 @@ from tests.costs.operations import Operation
 PATH: Final = Path(__file__).with_name("stored_machines.txt")
 HEADER: Final = """\
 # What operations cost on three simulated machines, with one node and with eight nodes on each.
-# "python -m tests.costs --machines --write" writes this file, and docs/internals/testing.md
+# "python -m tests.costs --machines --write" writes this file, and tests/costs/__init__.py
 # explains it. A busy cluster has 32 requests in flight for each node.
 """
 NODES_PER_MACHINE: Final = (1, 8)

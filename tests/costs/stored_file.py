@@ -10,7 +10,7 @@ from tests.costs.operations import Section
 PATH: Final = Path(__file__).with_name("stored.txt")
 HEADER: Final = """\
 # What everyday operations cost in a simulated cluster of three nodes. "make costs" writes this
-# file, and docs/internals/testing.md explains it. Below each operation is the least that it needs.
+# file, and tests/costs/__init__.py explains it. Below each operation is the least that it needs.
 """
 TITLES: Final = ("ms", "messages", "bytes", "syncs", "read", "written", "Raft", "timers", "loops")
 WIDTHS: Final = (8, 9, 11, 7, 9, 8, 7, 7, 7)

@@ -4,6 +4,10 @@ To add an option, add a field to ``TableChanges``, or to ``TableOptions`` if it 
 table is created. Its type must be ``bool``, ``int`` or a ``Literal`` of strings. The validation,
 the keyword argument, the command-line flag, the HTTP schema, the displays, the entry in backups and
 the reference page are derived from the field. ``tables.py`` stores and merges the values.
+
+Enforce the option in ``protocol/requests/put.py`` and ``features/atomic/requests.py``. A restore
+sets it before it writes. Nodes of the last release do not enforce it, so a node refuses to set it
+while a connected member's handshake lacks it. That check misses absent members and later rollbacks.
 """
 
 from collections.abc import Mapping

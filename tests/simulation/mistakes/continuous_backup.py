@@ -1,4 +1,4 @@
-"""Each function breaks a rule of docs/internals/backups.md, in the service or in the node."""
+"""Each function breaks a rule of ``backup/continuous/rules.py``, in the service or the node."""
 
 from msgspec.structs import replace
 

@@ -14,4 +14,14 @@
 
 To add a call or a parameter, write a step for it. ``tests/simulation/api/test_parameters.py``
 fails until you do.
+
+A step lists its *cases*, which lie on the boundaries, such as an empty collection. A random program
+draws one case, and a *tour* has them all. Tours run on one node, on three, during a network
+partition, with each codec, as commands, and over HTTP. The tests also drop each optional parameter
+on its way to the product, and fail unless the model then reports a wrong result.
+
+The programs have one region, and no fault that may lose data. Half of the seeds have no fault, and
+a quarter add steps that make callers wait; ``--waiting KIND`` adds one to every seed. ``dynamodb/``
+has sessions with tables of their own, so that the model predicts each response exactly. ``--seed N
+--shrink --trace`` shows a minimal failing program.
 """

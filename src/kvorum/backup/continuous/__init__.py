@@ -1,4 +1,13 @@
-"""Continuous backups and point-in-time restore. docs/internals/backups.md has the design.
+"""Continuous backups and point-in-time restore. ``rules.py`` says why a restore is correct.
+
+The service polls every node once a second for the end of its write-ahead log. The positions of one
+poll are a *restore point*, which has every write that was acknowledged before the poll began, and
+none that began after it ended. A restore merges a *base*, an ordinary backup, with the logs up to a
+point. Merging is commutative and idempotent, so the logs need no common order.
+
+A point serves a time if it ended by then, and began at most two seconds earlier, on the service's
+clock. Other times, and those that occurred twice, are in a *gap*. The service fetches 256 KiB from
+a node at a time, so it follows about 2.5 MB per second with a round-trip time of 100 ms.
 
 These modules do the work:
 

@@ -1,6 +1,6 @@
 """Decides whether a base and the fetched logs have every write that a restore point promises.
 
-The numbered rules are those of docs/internals/backups.md.
+The numbered rules are those of ``rules.py``.
 
 **Moving partitions.** The topology can change several times between two polls, so the service
 cannot know every node that was ever assigned to a partition. Once the topology differs from that of

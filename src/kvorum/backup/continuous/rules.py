@@ -1,4 +1,26 @@
-"""The conditions that make a restore point correct. docs/internals/backups.md explains the rules.
+"""The conditions that make a restore point correct.
+
+1. The cut consists of log positions, because with timestamps, clock skew would let later writes in.
+2. Replay begins at a *starting point* that precedes the base, and the base ends before the restored
+   point begins. Otherwise a write during the base would be missing, or the base would have a later
+   one.
+3. Hints are saved in the log and in the base, because fallback nodes acknowledge writes too.
+4. A node applies its Raft logs before it reports its position, or else does not count for those
+   partitions' atomic tables. A follower without a leader asks the other owners what they have
+   applied.
+5. In each partition and region, fewer than ``w`` owners and fallback nodes are missing. A node is
+   missing unless the base has read it, and its log is unbroken since the starting point. ``w`` is
+   the table's lowest since then, or for atomic tables a majority of the owners in the primary
+   region.
+6. Before a node reaps data, it logs a *reap note* that supersedes the data, so that a delayed copy
+   of a deleted value cannot return. Of a batch that began before the starting point, only the notes
+   are used. The note of an expired set or map has no values, because a merge would revive them.
+7. Transactions are completed from the next point, which must also satisfy rule 5.
+8. A point is reported only after it and the next point are saved, so that no crash can lose it.
+
+A clean restart leaves a log unbroken. After a crash, a lost disk or a discarded log, the node is
+missing until the next base, which starts at once. A node that is catching up does not count, except
+for atomic tables if it has merely crashed, and until it has caught up, bases follow their schedule.
 
 Three rules need no condition. ``coverage.begin_base`` sets the starting point (rule 2),
 ``BatchBuilder`` keeps hints (rule 3), and ``LogSaver`` reports only saved points (rule 8).

@@ -8,4 +8,9 @@ are built on it, and so are kvorum's own programs, such as backups, triggers and
 - ``turns.py`` has the signals and queues with which threads and tasks wait for each other.
 - ``blocking.py`` and ``event_loop.py`` implement them with sockets. ``kvorum.testing`` and the
   simulator have implementations with virtual time.
+
+Threads and tasks never poll for each other. A call of several requests gives each what is left of
+its timeout, with a ``CallDeadline`` if it waits, an ``UpdateClock`` if it reads and then writes,
+and an ``OutageLimit`` if it may take any time while it advances. A tool retries until it has made
+no progress for 60 seconds (``base/retry.py``).
 """
