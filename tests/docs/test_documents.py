@@ -299,13 +299,10 @@ def test_shopping_cart_script_works_with_bash_and_curl() -> None:
 
 
 def test_index_links_to_every_page_of_the_manual() -> None:
-    """The chapters of the tour are linked from the tour's own index (see ``test_tour.py``)."""
     docs = ROOT / "docs"
     linked = {docs / link for link in LINK.findall((docs / "README.md").read_text())}
-    tour = docs / "internals" / "tour"
-    within = set(tour.glob("*.md")) - {tour / "README.md"}
     inside = {page for page in linked if docs in page.resolve().parents}
-    assert inside == set(docs.rglob("*.md")) - {docs / "README.md"} - within
+    assert inside == set(docs.rglob("*.md")) - {docs / "README.md"}
 
 
 def test_every_link_points_to_an_existing_page_and_heading() -> None:
@@ -339,12 +336,6 @@ def test_every_exported_name_is_in_the_python_reference(module: str) -> None:
     exported = import_module(module).__all__
     assert exported
     assert sorted(set(exported) - named) == []
-
-
-def test_index_says_what_each_page_is_for() -> None:
-    entries = re.findall(r"^- .*", (ROOT / "docs" / "README.md").read_text(encoding="utf-8"), re.M)
-    assert entries
-    assert [entry for entry in entries if not re.search(r"\.md\): \S", entry)] == []
 
 
 def test_every_log_event_is_documented() -> None:

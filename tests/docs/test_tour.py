@@ -1,15 +1,13 @@
 """The pages in ``docs/internals`` refer to code that exists, and quote real traces.
 
 A *full reference* has the form `wire/batch_client.py:Link.take_frames`, with a path relative to
-``src/kvorum``. After a full reference, the same page of the tour and all later pages may use the
-*short reference* `Link.take_frames`.
+``src/kvorum``. After a full reference, the tour may use the *short reference* `Link.take_frames`.
 """
 
 import ast
 import re
 import tomllib
 from functools import cache
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -20,34 +18,14 @@ from kvorum.protocol.feature import Feature
 ROOT = Path(__file__).resolve().parent.parent.parent
 SOURCE = ROOT / "src" / "kvorum"
 INTERNALS = ROOT / "docs" / "internals"
-TOUR = INTERNALS / "tour"
-TOUR_INDEX = (TOUR / "README.md").read_text(encoding="utf-8")
-# The pages of the tour, in the order of the table on its first page.
-PAGES = ["README.md", *re.findall(r"^\| \[\d+\. .*?\]\(([\w-]+\.md)\)", TOUR_INDEX, re.M)]
-OVERVIEW_PAGES = [
-    "architecture.md",
-    "dynamo-paper.md",
-    "dynamodb.md",
-    "glossary.md",
-    "replication.md",
-    "testing.md",
-]
+TOUR = (INTERNALS / "tour.md").read_text(encoding="utf-8")
+OVERVIEW_PAGES = ["architecture.md", "testing.md", "../reference/storage.md", "../reference/wire.md"]
 
 INLINE_CODE = re.compile(r"`([^`\n]+)`")
 FULL_REFERENCE = re.compile(r"([\w/]+\.py):([\w.]+)")
 SHORT_REFERENCE = re.compile(r"[A-Z]\w*\.\w+")
 PATH = re.compile(r"tests/[\w/.]+|[\w/]+(\.py|/)")
 TRACE_BLOCK = re.compile(r"^```text\n(.*?)^```$", re.M | re.S)
-
-
-def text_of(page: str) -> str:
-    return (TOUR / page).read_text(encoding="utf-8")
-
-
-def title_of(page: str) -> str:
-    """Return the title of a tour page, without its number and starting in lower case."""
-    title = text_of(page).partition("\n")[0].partition(". ")[2]
-    return title[0].lower() + title[1:]
 
 
 def full_references(text: str) -> list[tuple[str, str]]:
@@ -86,41 +64,31 @@ def _defined_names(body: list[ast.stmt], prefix: str = "") -> list[str]:
     return names
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_tour_page_refers_to_existing_symbols(page: str) -> None:
-    assert full_references(text_of(page)), "the page does not refer to any code"
-    assert broken_references(text_of(page)) == []
+def test_tour_refers_to_existing_symbols() -> None:
+    assert full_references(TOUR), "the page does not refer to any code"
+    assert broken_references(TOUR) == []
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_abbreviated_code_reference_must_follow_its_full_form(
-    page: str,
-) -> None:
-    spans = INLINE_CODE.findall(text_of(page))
-    assert [code for code in spans if ".py" in code and not FULL_REFERENCE.fullmatch(code)] == []
-    pages_so_far = PAGES[: PAGES.index(page) + 1]
-    known = {symbol for name in pages_so_far for _, symbol in full_references(text_of(name))}
-    assert [code for code in spans if SHORT_REFERENCE.fullmatch(code) and code not in known] == []
-
-
-def test_tour_pages_link_to_the_next_and_the_previous_page() -> None:
-    assert {page.name for page in TOUR.glob("*.md")} == set(PAGES)
-    for page, next_page in pairwise(PAGES):
-        assert f"[Next: {title_of(next_page)}]({next_page})" in text_of(page)
-        title = "the tour" if page == "README.md" else title_of(page)
-        assert f"[Back: {title}]({page})" in text_of(next_page)
+def test_abbreviated_code_reference_must_follow_its_full_form() -> None:
+    known = set()
+    for code in INLINE_CODE.findall(TOUR):
+        if full := FULL_REFERENCE.fullmatch(code):
+            known.add(full[2])
+        else:
+            assert ".py" not in code
+            assert code in known or not SHORT_REFERENCE.fullmatch(code)
 
 
 def test_quoted_traces_appear_in_the_golden_scripts() -> None:
     paths = (ROOT / "tests" / "scripts").rglob("*.script")
     scripts = [path.read_text(encoding="utf-8") for path in paths]
-    traces = [trace for page in PAGES for trace in TRACE_BLOCK.findall(text_of(page))]
+    traces = TRACE_BLOCK.findall(TOUR)
     assert len(traces) >= 3
     assert [trace for trace in traces if not any(trace in script for script in scripts)] == []
 
 
 @pytest.mark.pure
-def test_every_method_of_the_feature_interface_has_the_docstring_that_the_tour_promises() -> None:
+def test_every_method_of_the_feature_interface_has_a_docstring() -> None:
     methods = {name: method for name, method in vars(Feature).items() if not name.startswith("_")}
     assert "on_topology" in methods
     assert [name for name, method in methods.items() if not method.__doc__] == []
