@@ -35,7 +35,6 @@ nav:
   - Write an application:
       - Data modeling: data.md
       - Flask and Django: frameworks.md
-      - Web pages: browsers.md
       - Change feeds and consumers: changes.md
       - Triggers: triggers.md
       - Lookups and cascading deletes: lookups.md
@@ -62,7 +61,9 @@ nav:
   - Reference:
       - Command line: reference/cli.md
       - Python client: reference/python.md
-      - HTTP API: reference/http.md
+      - Python calls: reference/python-calls.md
+      - HTTP API and web pages: reference/http.md
+      - HTTP routes: reference/http-routes.md
       - DynamoDB API in detail: reference/dynamodb.md
       - Moves and comparisons in detail: reference/dynamodb-move.md
       - DynamoDB checks in detail: reference/dynamodb-testing.md
@@ -75,16 +76,9 @@ nav:
       - Storage formats: reference/storage.md
   - Internals:
       - Contributing: CONTRIBUTING.md
-      - Tour of the source: internals/tour/README.md
+      - Tour of the source: internals/tour.md
       - Architecture: internals/architecture.md
-      - The Dynamo paper: internals/dynamo-paper.md
-      - Replication: internals/replication.md
-      - Inside the DynamoDB API: internals/dynamodb.md
-      - Waiting, retrying and timing out: internals/time.md
-      - Continuous backups: internals/backups.md
-      - How kvorum is tested: internals/testing.md
-      - Glossary for contributors: internals/glossary.md
-      - Releases: internals/releases.md
+      - Testing and releases: internals/testing.md
 validation:
   omitted_files: ignore
   links:

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from kvorum.api.http.openapi_schemas import Document
+from kvorum.api.openapi_schemas import Document
 from kvorum.api.rest.response_schemas import KINDS
 from kvorum.api.rest.routes import openapi
 from kvorum.base.config import NodeConfig

@@ -22,7 +22,7 @@ def documented(offered: Interface, root: Path) -> Interface:
     manual = "\n".join(texts)
     code = _code_in(manual)
     names = set(NAME.findall(code))
-    # A word such as ``send`` may have another meaning, unless it follows a dot or is on these pages.
+    # A word such as ``send`` may mean something else, unless it follows a dot or is on these pages.
     reference = "\n".join(page.read_text(encoding="utf-8") for page in root.glob(PYTHON_REFERENCE))
     attributes = set(NAME.findall(_code_in(reference)))
     attributes |= {"__enter__", "__aenter__", *re.findall(r"\.(\w+)", code)}

@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 SOURCE = ROOT / "src" / "kvorum"
 INTERNALS = ROOT / "docs" / "internals"
 TOUR = (INTERNALS / "tour.md").read_text(encoding="utf-8")
-OVERVIEW_PAGES = ["architecture.md", "testing.md", "../reference/storage.md", "../reference/wire.md"]
+PAGES = ["architecture.md", "testing.md", "../reference/storage.md", "../reference/wire.md"]
 
 INLINE_CODE = re.compile(r"`([^`\n]+)`")
 FULL_REFERENCE = re.compile(r"([\w/]+\.py):([\w.]+)")
@@ -123,8 +123,8 @@ def test_map_of_the_folders_is_complete_and_has_the_order_of_the_layers() -> Non
     assert listed == sorted(listed, key=layer_of.get)
 
 
-@pytest.mark.parametrize("page", OVERVIEW_PAGES)
-def test_overview_page_refers_to_existing_paths_and_symbols(page: str) -> None:
+@pytest.mark.parametrize("page", PAGES)
+def test_page_refers_to_existing_paths_and_symbols(page: str) -> None:
     text = (INTERNALS / page).read_text(encoding="utf-8")
     paths = [code for code in INLINE_CODE.findall(text) if PATH.fullmatch(code)]
     assert paths, "the page does not refer to any path"

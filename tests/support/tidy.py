@@ -19,7 +19,7 @@ from tests.support.sentences import expected_sentences
 FUNCTION_STATEMENTS_MAX = 55
 
 # The names of the releases, oldest first. Those before 0.2.0 share version numbers, and are
-# therefore named by their commits from oldest to newest.
+# therefore named by their commits.
 RELEASE_NAMES = (
     "5079efa",
     "b9bf189",
