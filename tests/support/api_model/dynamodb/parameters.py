@@ -16,7 +16,7 @@ from kvorum.dynamodb.operations.tables.control_plane import UNSUPPORTED_PARAMETE
 
 SERVICES = {
     "dynamodb": (routes.OPERATIONS.keys() - routes.unsupported.OPERATIONS, request_types),
-    "dynamodbstreams": (routes.streams.OPERATIONS, routes.streams),
+    "dynamodbstreams": (routes.consumer_calls.OPERATIONS, routes.consumer_calls),
 }
 
 

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.api.http.errors import HttpProblem
+from kvorum.api.http.query_string import parse_query
 from kvorum.api.rest.query_options import NO_OPTIONS, PUT_OPTIONS, READ_OPTIONS, parse_options
 from kvorum.api.rest.url_parsing import (
     BATCH,
@@ -14,7 +15,6 @@ from kvorum.api.rest.url_parsing import (
     OPENAPI,
     TABLE,
     TABLES,
-    parse_query,
     parse_target,
     percent_decoded,
 )
