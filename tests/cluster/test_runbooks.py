@@ -174,7 +174,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
         for name, (saved_keys, saved_ids, moment) in zip("xy", restore_points, strict=True):
             site.kill(*site.nodes)
             site.create_cluster({name: NEW}, serve_dynamodb)
-            site.run(f"kvorum restore /backup --at {moment}")
+            site.run(f"kvorum restore /backup --at {moment} --keep-keys")
             check_writes(site, NEW, saved_keys)
             assert saved_ids <= set(stored_ids(dynamodb))
 
