@@ -1,4 +1,4 @@
-"""Maintain a lookup table and a cascading delete with two triggers (see docs/lookups.md).
+"""Maintain a lookup table and a cascading delete with two triggers (see docs/data.md).
 
 kvorum up
 python examples/lookups.py
@@ -16,6 +16,14 @@ designs:
 
 Neither design can enforce uniqueness or a foreign key, because that would mean refusing writes
 during a network partition.
+
+A change does not include the old value, so ``session_users`` remembers where a session is listed.
+It and the lookup table are atomic, so that the trigger always reads what it last wrote. Without a
+majority of their replicas, lookups fail and the triggers wait, but sessions can still be written.
+
+Create a user before its sessions, and do not reuse the name of a deleted user. Do not stop
+``cascade`` for more than a day, because the changes of ``users`` are kept only that long. For many
+thousands of sessions per user, store each entry under its own sort key instead of in one list.
 """
 
 import kvorum

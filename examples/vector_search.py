@@ -5,7 +5,7 @@ python examples/vector_search.py
 
 A real application gets its vectors from an embedding model. This example counts groups of three
 letters instead, so it needs no model, and finds similar spellings rather than similar meanings.
-See docs/vector-search.md.
+See "Vector search" in docs/dynamodb.md.
 """
 
 import os

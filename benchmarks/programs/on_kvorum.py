@@ -1,6 +1,7 @@
-"""The programs of ``docs/data.md`` as repeatable calls. Their functions are read from that page."""
+"""The programs of ``docs/data.md`` as repeatable calls, with the functions that users copy."""
 
 import re
+import runpy
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -13,7 +14,8 @@ import kvorum
 # A program receives a number that no earlier call has received.
 Programs = dict[str, Callable[[int], object]]
 
-MANUAL: Final = Path(__file__).parents[2] / "docs" / "data.md"
+ROOT: Final = Path(__file__).parents[2]
+MANUAL: Final = ROOT / "docs" / "data.md"
 USERS: Final = 300  # The programs spread their calls over this many keys, which all clients share.
 VALUE: Final = bytes(256)
 PROFILE: Final = {"city": "Bern"}
@@ -37,8 +39,10 @@ TABLES: Final[dict[str, dict[str, Any]]] = {
 
 @cache
 def manual() -> SimpleNamespace:
-    """Return the functions that the page defines."""
+    """Return the functions that the page and its longer examples define."""
     names: dict[str, Any] = {}
+    for example in ("job_queue", "leaderboard", "leader_election"):
+        names |= runpy.run_path(str(ROOT / "examples" / f"{example}.py"))
     for block in re.findall(r"```python\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.S):
         if "\ndef " in block:
             exec(block.partition("\nwith kvorum.connect")[0], names)

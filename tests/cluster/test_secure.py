@@ -6,6 +6,7 @@ import re
 import ssl
 import subprocess
 import sys
+import textwrap
 import time
 import traceback
 import urllib.request
@@ -29,6 +30,7 @@ from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read
 from kvorum.sessions import SessionTable
 from kvorum.sessions.tokens import SecretKeys
 from kvorum.wire.messages import ROLE_CONTROL, Reject, Welcome
+from tests.docs.test_documents import EXAMPLES
 from tests.support.clients import CLIENTS, connected
 from tests.support.processes.cluster import ON_DISK, RunningCluster, shared_cluster
 from tests.support.processes.raw_client import RawClient, member_hello
@@ -164,6 +166,9 @@ def test_examples_in_the_manual_need_only_write_permission(
     pages = [(ROOT / page).read_text() for page in ("README.md", "docs/data.md", "docs/changes.md")]
     programs = [text for page in pages for text in re.findall(r"```python\n(.*?)```", page, re.S)]
     assert len(programs) > 5
+    for name in ("job_queue.py", "leaderboard.py", "leader_election.py"):
+        expected = textwrap.indent(EXAMPLES[name], "# prints ")
+        programs.append((ROOT / "examples" / name).read_text() + expected)
     for program in programs:
         # An example that starts with a file name is imported by a later example.
         if module := re.match(r"# (\w+\.py)\n", program):

@@ -55,6 +55,13 @@ password: Ein vergessenes Passwort zurücksetzen (distance 0.67)
 sessions of ann:    ['s1', 's2']
 after deleting ann: ['s3']
 """,
+    "job_queue.py": """\
+None
+welcome ann
+welcome ben
+""",
+    "leaderboard.py": "{'ann': 1200, 'ben': 700}\n",
+    "leader_election.py": "leading\nleading\n",
     "plain_sockets.py": """\
 put: written
 get: book
@@ -231,15 +238,13 @@ class Shell:
 
 # The pages of the manual whose code blocks are run, with the minimum number of blocks.
 PAGES_WITH_BLOCKS = {
-    "docs/tutorial.md": 21,
-    "docs/data.md": 15,
+    "docs/tutorial.md": 20,
+    "docs/data.md": 10,
     "docs/frameworks.md": 4,
-    "docs/dynamodb.md": 6,
-    "docs/changes.md": 3,
-    "docs/triggers.md": 8,
-    "docs/lookups.md": 10,
-    "docs/import.md": 5,
-    "docs/testing.md": 10,
+    "docs/dynamodb.md": 7,
+    "docs/changes.md": 12,
+    "docs/import.md": 7,
+    "docs/testing.md": 9,
     "docs/operate/backup.md": 5,
     "docs/operate/monitor.md": 5,
     "docs/operate/regions.md": 9,

@@ -36,13 +36,6 @@ def contents(table: Any) -> dict[str, Any]:
     return {key: found.value for key, found in table.items()}
 
 
-def test_page_shows_the_code_of_the_example() -> None:
-    page = (ROOT / "docs" / "lookups.md").read_text()
-    code = page.partition("```python\n# lookups.py\nimport kvorum\n")[2].partition("```")[0]
-    assert "def index_session" in code
-    assert code in EXAMPLE.read_text()
-
-
 def test_lookup_follows_moves_deletes_and_expiry(cluster: Cluster, app: Any) -> None:
     app.sessions.set_many({name: {"user": "ann"} for name in ("kept", "moved", "deleted")})
     app.sessions.set("expired", {"user": "ann"}, ttl_seconds=60)

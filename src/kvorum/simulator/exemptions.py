@@ -179,9 +179,7 @@ class Exemption(Enum):
     )
     # A DynamoDB write on a node that takes a jump of its clock for a stall, or a read in the first
     # half second.
-    CLOCK_JUMP = Limit(
-        "reference/dynamodb.md#retries", "The node then fails all writes for two seconds"
-    )
+    CLOCK_JUMP = Limit("dynamodb.md#retries", "The node then fails all writes for two seconds")
     # A slow put that was sent around the time of a failure.
     WAITING_PUT = Limit(
         "reference/python.md#errors-and-retries",

@@ -1,6 +1,7 @@
 """A lock object can be acquired again after a loss, and an outage does not prolong a timeout."""
 
 import asyncio
+import runpy
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from kvorum.client.runtime.call_deadline import SHORTEST_LIMIT_US
 from kvorum.testing import Cluster
 
 SECOND = 1_000_000
-MANUAL = Path(__file__).parents[4] / "docs" / "data.md"
+RECIPE = str(Path(__file__).parents[4] / "examples" / "leader_election.py")
 
 
 @pytest.fixture
@@ -106,9 +107,7 @@ def test_short_timeout_of_acquire_ends_with_the_shortest_limit_in_an_outage(
 
 @pytest.mark.long
 def test_election_recipe_keeps_one_leader_through_repeated_outages(cluster):
-    recipe = MANUAL.read_text().partition("### Leader election")[2].partition("```python")[2]
-    names = {}
-    exec(recipe.partition("\nwith ")[0], names)
+    names = runpy.run_path(RECIPE)
     locks = [
         cluster.client(node, timeout_seconds=0.5).lock("leader", ttl_seconds=2) for node in "ab"
     ]
@@ -130,7 +129,6 @@ def test_election_recipe_keeps_one_leader_through_repeated_outages(cluster):
 
 
 def test_election_recipe_ends_cleanly_after_the_lock_was_lost(cluster):
-    recipe = MANUAL.read_text().partition("### Leader election")[2].partition("```python")[2]
     rounds = []
 
     def lead(text):
@@ -140,8 +138,7 @@ def test_election_recipe_ends_cleanly_after_the_lock_was_lost(cluster):
             cluster.sleep(10)
             cluster.start("abc")
 
-    names = {"print": lead}
-    exec(recipe.partition("```")[0], names)
+    names = runpy.run_path(RECIPE, {"print": lead}, "__main__")
     assert len(rounds) == 2
     with pytest.raises(kvorum.LockLost):
         names["lock"].check()
