@@ -57,7 +57,7 @@ COMPILED: Final = {
     " reap_generations record_sender record_store read_checks scanner table_scanner table_positions"
     " table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"
-    " deduplication forward get hint_read put put_order"
+    " deduplication forward get hint_read put put_decisions put_order"
     " put_replication quorum_read range_chunks replica_handler replica_set validation",
     "server": "environment node_driver",
     "server/disk": "flush_threads",

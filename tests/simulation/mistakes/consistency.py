@@ -83,7 +83,7 @@ def loop_meets_its_own_writes(patch: Patch) -> None:
 
 
 def removal_needs_no_owner(patch: Patch) -> None:
-    patch.setattr(PutCoordinator, "_removes_what_it_reads", lambda *arguments: False)
+    patch.setattr(put, "removes_what_it_reads", lambda *arguments: False)
 
 
 def writes_need_owners(patch: Patch) -> None:
@@ -113,10 +113,9 @@ def addition_reads_no_lifetime(patch: Patch) -> None:
     def on_read(original, coordinator, record):
         request = coordinator._reading
         is_change = request.is_change and not request.is_touch and request.value
-        is_addition = is_change and not coordinator._removes_what_it_reads(request)
-        original(
-            coordinator, b"" if is_addition and coordinator.table.resolution is put.SET else record
-        )
+        resolution = coordinator.table.resolution
+        is_addition = is_change and not put.removes_what_it_reads(request, resolution)
+        original(coordinator, b"" if is_addition and resolution is put.SET else record)
 
     _wrap(patch, PutCoordinator, "on_read", on_read)
 

@@ -108,4 +108,4 @@ def writes_fields_without_reading_them(patch: Patch) -> None:
 def applies_timed_out_changes(patch: Patch) -> None:
     """A node that was paused applies queued changes although their clients have timed out."""
     patch.setattr(put, "is_late", lambda put: False)
-    patch.setattr(put, "_is_expired", lambda put, age: False)
+    patch.setattr(put, "is_expired", lambda put, age: False)

@@ -17,7 +17,7 @@ draw_lww = partial(draw_frozen_node, lww=True)
 
 @caught_by("reordered", seed=3, draw=draw_frozen_node)
 def executes_expired_attempts(patch: Patch) -> None:
-    patch.setattr(put, "_is_expired", lambda request, age: False)
+    patch.setattr(put, "is_expired", lambda request, age: False)
 
 
 @caught_by("reordered", draw=draw_lww)
