@@ -103,7 +103,7 @@ def wait_until(
 
 @contextmanager
 def redis_servers(
-    core: int | None, folder: Path, replicas: int, syncs: str = ""
+    core: int | None, folder: Path, replicas: int, syncs: str = "", settings: Sequence[str] = ()
 ) -> Iterator[Cluster]:
     """Run Redis. ``syncs`` is its ``appendfsync`` policy, or empty for no append-only file."""
     server = _program("redis-server", "redis-server")
@@ -121,7 +121,7 @@ def redis_servers(
             "--dir",
             data_folder,
         ]
-        options += ["--save", ""]
+        options += ["--save", "", *settings]
         if syncs:
             options += ["--appendonly", "yes", "--appendfsync", syncs]
         options += ["--repl-diskless-sync-delay", 0]

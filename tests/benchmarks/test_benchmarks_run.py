@@ -25,6 +25,7 @@ from benchmarks.maintenance import small_table as beside
 from benchmarks.requests import clients, dynamodb_costs, dynamodb_throughput, instructions, macro
 from benchmarks.requests.many_nodes import accounting
 from benchmarks.requests.many_nodes import comparison as many_nodes
+from benchmarks.sweep.groups import GROUPS
 from tests.support.requirements import requires
 
 KEYS = 2000
@@ -39,6 +40,18 @@ EVERYTHING = (
 def _skip_settling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the wait for idle nodes between loads, because these tests do not need accuracy."""
     monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
+
+
+@requires("linux", "redis")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("group", GROUPS)
+def test_every_job_of_a_group_of_the_sweep_runs(group: str):
+    result = CliRunner().invoke(app_of("sweep"), ["--quick", "--json", "--only", group])
+
+    assert result.exit_code == 0, result.output
+    rows = [json.loads(line) for line in result.stdout.splitlines()]
+    assert len({row["name"] for row in rows}) == len(rows) > 0
+    assert all(row["group"] == group and row["client_us"] > 0 for row in rows)
 
 
 @pytest.mark.parametrize("case", ["puts", "gets", "atomic_puts", "expiring_puts"])

@@ -165,6 +165,7 @@ CHECKS: dict[str, Check] = {
         else "run scripts/lambda-emulator"
     ),
     "mariadb": _check_mariadb,
+    "redis": _runs("redis-server --version"),
     "haproxy": lambda: _try(HAPROXY, "-v"),
     "newest-haproxy": lambda: _try(NEWEST_HAPROXY, "-v"),
     "conda-python": lambda: _try(CONDA_PYTHON, "--version"),
