@@ -326,6 +326,25 @@ def test_every_link_points_to_an_existing_page_and_heading() -> None:
             assert not anchor or anchor in anchors(leads_to), f"{page}: {target}"
 
 
+def test_pages_and_sections_that_messages_and_comments_name_exist() -> None:
+    """A section is named by its anchor, or as in ``"Disk size" in docs/operate/production.md``."""
+    reference = re.compile(
+        r"""(?:["']([\w ]+)["'] in `*)?\b((?:docs|deploy)/[\w/-]+\.md)(?:#([\w-]+))?"""
+    )
+    files = [path for top in ("src", "deploy", "examples") for path in (ROOT / top).rglob("*")]
+    found = [
+        (path, *match)
+        for path in files
+        if path.is_file() and path.suffix not in (".md", ".pyc")
+        for match in reference.findall(path.read_text(encoding="utf-8", errors="replace"))
+    ]
+    assert len(found) > 30
+    for path, heading, page, anchor in found:
+        assert (ROOT / page).exists(), f"{path}: {page}"
+        sections = {heading.lower().replace(" ", "-"), anchor} - {""}
+        assert sections <= anchors(ROOT / page), f"{path}: {page}"
+
+
 def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub and MkDocs generate for the headings of a page."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.M)

@@ -7,7 +7,8 @@ that module, and so do those that every put or get reads.
 
 Seeds of the simulator multiply each ``Scalable`` duration by a factor between a quarter and four,
 as far as the order allows. Code must therefore read ``us`` whenever it needs a value, and must not
-copy it into a constant or a default argument. Values belong to the process, not to one node.
+copy it into a constant or a default argument. Values belong to the process, not to one node. The
+latencies that the manual states apply to the defaults.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -11,5 +11,6 @@ After each episode, the status codes, the user and the session's fields must be 
 the differences that the manual names (``verdict.py``). After a difference, and at the end, the
 browser must be able to log in at the first attempt, to keep a field, and to log out.
 
-The comparison needs its own process, because it configures Django and replaces the clock.
+The comparison needs its own process, because it configures Django and replaces the clock. CI
+runs fixed seeds, and checks that they find a planted mistake.
 """

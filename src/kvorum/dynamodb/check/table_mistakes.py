@@ -2,6 +2,8 @@
 
 One such table would fail a whole suite, so that nothing is checked. Both checks and ``kvorum
 dynamodb run`` therefore correct the request before it reaches the node, and report each mistake.
+A missing throughput becomes 40,000 units, and a projection ``INCLUDE`` without attributes becomes
+``KEYS_ONLY``. Superfluous parts are ignored.
 """
 
 from collections.abc import Iterable, Iterator

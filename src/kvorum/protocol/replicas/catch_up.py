@@ -8,7 +8,9 @@ gets say so. The same applies when a node becomes an owner. While a partition mo
 remain also sync with all the others, because any of them may hold the only replica of a write.
 
 Each partition also has a durable **complete flag**, which says that this store has held all of the
-partition's records at some time. A crash does not clear the flag.
+partition's records at some time. A crash does not clear the flag. A replica without the flag must
+also sync with a complete replica, if necessary in another region. Otherwise, if all disks of a
+region were replaced, its empty replicas would agree with each other that they lack nothing.
 
 A clean shutdown writes the outstanding anti-entropy runs to the checkpoint for the next start.
 

@@ -95,7 +95,7 @@ function unreachableRegionAction(region, nodesFlag) {
     title: `Region ${region} is unreachable`,
     explanation:
       "Check the region's nodes and the network between the regions. After a network partition, the regions " +
-      "catch up automatically. If the region is permanently lost, follow the disaster recovery runbook in the manual.",
+      "catch up automatically. If the region is permanently lost, see 'Regions and failover' in the manual.",
     commands: [["Show the state of all regions:", `kvorum status${nodesFlag}`]],
   };
 }

@@ -103,7 +103,7 @@ class FeedChecker:
         subscription.values.add(value)
 
     def on_gap(self, subscription: Subscription, error: KvorumError) -> None:
-        """Check that a reported gap has one of the causes that ``docs/limitations.md`` lists."""
+        """Check that a reported gap has one of the causes that ``docs/changes.md`` lists."""
         world = self._world
         world.count("feed gaps reported")
         world.fail_unless(
