@@ -128,7 +128,7 @@ def imitate_windows():
 
     remove_linux()
     protect_open_files()
-    for name in ("fcntl", "grp", "pwd", "resource", "termios", "uvloop"):
+    for name in ("fcntl", "grp", "isal", "pwd", "resource", "termios", "uvloop"):
         sys.modules[name] = None
     remove(os, "fork register_at_fork pread pwrite statvfs sync sysconf killpg")
     remove(os, "O_CLOEXEC O_DIRECTORY O_NOCTTY O_NOFOLLOW geteuid chown fchown")

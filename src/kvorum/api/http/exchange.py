@@ -6,13 +6,13 @@ allocates, and is done when the complete response is in ``output``. It lives unt
 written or the connection closes.
 """
 
-import gzip
 from abc import ABC, abstractmethod
 from asyncio import TimerHandle
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from isal import igzip
 from mypy_extensions import mypyc_attr
 
 from kvorum.base.overrides import override
@@ -41,7 +41,7 @@ STATUS_LINES: Final[dict[int, bytes]] = {
     }.items()
 }  # fmt: skip
 # Larger bodies are compressed in a thread, so that they do not block the event loop.
-GZIP_INLINE_BYTES_MAX: Final = 32_768
+GZIP_INLINE_BYTES_MAX: Final = 262_144
 GZIP_LEVEL: Final = 1
 
 
@@ -164,7 +164,7 @@ class HttpExchange(ABC):
         fields = answer.fields + b"Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n"
         body = answer.body
         if len(body) <= GZIP_INLINE_BYTES_MAX:
-            self._finish(answer.status, fields, gzip.compress(body, GZIP_LEVEL, mtime=0))
+            self._finish(answer.status, fields, igzip.compress(body, GZIP_LEVEL, mtime=0))
             return
 
         def finish(packing: Future[bytes]) -> None:
@@ -175,7 +175,7 @@ class HttpExchange(ABC):
             else:
                 self._finish(answer.status, fields, packed)
 
-        self.connection.server.in_thread(lambda: gzip.compress(body, GZIP_LEVEL, mtime=0), finish)
+        self.connection.server.in_thread(lambda: igzip.compress(body, GZIP_LEVEL, mtime=0), finish)
 
     def _finish(self, status: int, fields: bytes, body: bytes) -> None:
         connection = self.connection

@@ -5,10 +5,10 @@ from the node only when the client has consumed enough of the output. The docume
 cursor from which another request can continue, even if an error interrupted the listing.
 """
 
-import zlib
 from typing import Final
 
 import msgspec
+from isal import isal_zlib
 
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import GZIP_LEVEL
@@ -63,7 +63,9 @@ class ListingRequest(StreamedRequest):
                 raise HttpProblem("bad_query", INVALID_CURSOR) from None
             if not 0 < len(self._after) <= CURSOR_BYTES_MAX:
                 raise HttpProblem("bad_query", INVALID_CURSOR)
-        self._compressor = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WINDOW) if self.gzip else None
+        self._compressor = (
+            isal_zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WINDOW) if self.gzip else None
+        )
         self._rows_written = 0
         self._waiting = False  # True while the listing waits for the client to read more output.
 
@@ -135,7 +137,7 @@ class ListingRequest(StreamedRequest):
         compressor = self._compressor
         if compressor is not None:
             data = compressor.compress(data)
-            data += compressor.flush() if at_end else compressor.flush(zlib.Z_SYNC_FLUSH)
+            data += compressor.flush() if at_end else compressor.flush(isal_zlib.Z_SYNC_FLUSH)
         self._write_part(data, at_end)
 
     def _end(self, problem: Problem | None) -> None:

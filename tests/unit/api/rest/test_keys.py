@@ -5,7 +5,9 @@ import json
 from email import message_from_bytes
 
 import pytest
+from isal import igzip
 
+from kvorum.api.http.exchange import GZIP_INLINE_BYTES_MAX
 from kvorum.api.http.liveness_check import POLL_SECONDS
 from kvorum.api.rest.headers import PutId
 from kvorum.base.config import NodeConfig
@@ -637,7 +639,7 @@ def test_only_large_compressible_values_are_gzipped(client: Client) -> None:
 
 def test_large_value_is_compressed_in_worker_thread(client: Client) -> None:
     http = client.http
-    put(client, b"x" * 100_000, Content_Type="text/plain")
+    put(client, b"x" * (GZIP_INLINE_BYTES_MAX + 1), Content_Type="text/plain")
     client.send(f"GET {KEY} HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n".encode())
     assert client.take() == []
     assert http.api._threads is not None
@@ -645,16 +647,16 @@ def test_large_value_is_compressed_in_worker_thread(client: Client) -> None:
     for call in http.driver.loop.handed_over:
         call()
     (reply,) = client.take_now()
-    assert gzip.decompress(reply.body) == b"x" * 100_000
+    assert gzip.decompress(reply.body) == b"x" * (GZIP_INLINE_BYTES_MAX + 1)
 
 
 def test_compression_failure_closes_only_its_connection(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     http = client.http
-    put(client, b"x" * 100_000, Content_Type="text/plain")
+    put(client, b"x" * (GZIP_INLINE_BYTES_MAX + 1), Content_Type="text/plain")
     http.one.env.internal_errors = []
-    monkeypatch.setattr(gzip, "compress", lambda *_, **__: 1 // 0)
+    monkeypatch.setattr(igzip, "compress", lambda *_, **__: 1 // 0)
     client.send(f"GET {KEY} HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n".encode())
     assert http.api._threads is not None
     http.api._threads.shutdown()
