@@ -44,7 +44,9 @@ class SessionMaps:
         fields = found.fields
         markers = {name: data for name, data in fields.items() if data.startswith(MARKER)}
         by_age = sorted(markers, key=lambda name: float(markers[name][len(MARKER) : -1]))
-        return {name: fields[name] for name in fields if name not in markers}, by_age[:-MARKERS_MAX]
+        for name in markers:
+            del fields[name]
+        return fields, by_age[:-MARKERS_MAX]
 
     def change(
         self,

@@ -187,6 +187,7 @@ STATUS_NAMES: Final = (
     "range chunk",
     "retired status",
     "no record, incomplete",
+    "equal record",
 )
 VALUE_CHARACTERS: Final = 24
 Host = Callable[[int], str]  # Maps a member id to the member's name.

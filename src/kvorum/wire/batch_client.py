@@ -36,6 +36,7 @@ from typing import Final
 
 from librt.strings import BytesWriter, read_i32_le, write_i32_le, write_i64_le
 from mypy_extensions import i64, mypyc_attr
+from xxhash import xxh3_128_digest
 
 from kvorum.base.durations import HANDSHAKE_TIMEOUT, PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
 from kvorum.base.overrides import override
@@ -48,7 +49,9 @@ from kvorum.wire.progress import PeerProgress
 
 # The types of operation in a batch.
 OP_PUT: Final = 1  # Merge the stored record in the body into the receiver's record.
-OP_GET: Final = 2  # Return the receiver's record. The body is empty.
+# Return the receiver's record. The body is empty, or is the digest of a record that the sender
+# already has (see ``RECORD_EQUAL``). Nodes of 0.8.0 ignore the body.
+OP_GET: Final = 2
 OP_HINT: Final = 3  # Keep the record in the body as a hint for an unreachable owner.
 # Merge all records in the body, which belong to one partition and are sorted by key.
 OP_RUN: Final = 4
@@ -98,6 +101,8 @@ RANGE_CHUNK: Final = 14
 # Like the two statuses of a receiver that is catching up, but this one may also lack writes that it
 # had synced, for example because its disk is new. The payload is the record, or empty.
 RECORD_INCOMPLETE: Final = 16
+# Like ``RECORD``, but without a payload, because the record has the digest in the get's body.
+RECORD_EQUAL: Final = 17
 
 # The states of a link, from worst to best. They are plain integers because every put and get
 # compares them, and mypyc inlines such constants.
@@ -177,6 +182,16 @@ def pack_hint(
     return b"".join((head, key, _pack_hint(owner, w, disks), with_local_dot(copy, NO_LOCAL_DOT)))
 
 
+def digest_for_get(record: bytes) -> bytes:
+    """Return the digest by which a get names a record that its sender already has."""
+    return xxh3_128_digest(record)
+
+
+def pack_get_unless_equal(key: bytes, digest: bytes, epoch: int, generation: int) -> bytes:
+    """Encode a get to which a peer responds with ``RECORD_EQUAL`` if its record has this digest."""
+    return pack_op_header(OP_GET, 0, len(key), len(digest), epoch, generation) + key + digest
+
+
 def pack_range(key: bytes, query: bytes, epoch: int, generation: int) -> bytes:
     """Encode a query for the range that starts at ``key`` as a batch operation."""
     return pack_op_header(OP_RANGE, 0, len(key), len(query), epoch, generation) + key + query
@@ -195,11 +210,11 @@ def pack_append_entries(key: bytes, body: bytes, epoch: int) -> bytes:
 class ReplyHandler:
     """Callbacks that receive the outcome of a batch operation. There is one object per request.
 
-    For each operation, exactly one of ``on_ok``, ``on_record``, ``on_catching_up``,
-    ``on_incomplete``, ``on_refusal``, ``on_later`` and ``on_lost`` is called. ``on_slow``,
-    ``on_overdue`` and ``on_unresponsive`` may be called earlier. If ``wants_disk`` is set,
-    ``on_ok`` is followed by ``on_disk``, or by ``on_lost`` if the connection closes before the sync
-    ack arrives.
+    For each operation, exactly one of ``on_ok``, ``on_record``, ``on_equal_record``,
+    ``on_catching_up``, ``on_incomplete``, ``on_refusal``, ``on_later`` and ``on_lost`` is called.
+    ``on_slow``, ``on_overdue`` and ``on_unresponsive`` may be called earlier. If ``wants_disk`` is
+    set, ``on_ok`` is followed by ``on_disk``, or by ``on_lost`` if the connection closes before the
+    sync ack arrives.
     """
 
     __slots__ = ("wants_disk",)
@@ -222,6 +237,10 @@ class ReplyHandler:
     @abstractmethod
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         """Called when the peer has refused the operation. ``status`` gives the reason."""
+
+    def on_equal_record(self, peer: int, generation: int) -> None:
+        """Called when the peer's record has the digest that was sent with the get."""
+        self.on_refusal(peer, RECORD_EQUAL, b"")
 
     def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         """Called with the record of a peer that is catching up and may lack acknowledged writes.
@@ -751,6 +770,8 @@ class Link:
                 handler.on_catching_up(peer, generation, payload[position:end])
             elif status == RECORD_INCOMPLETE:
                 handler.on_incomplete(peer, generation, payload[position:end])
+            elif status == RECORD_EQUAL:
+                handler.on_equal_record(peer, generation)
             else:
                 self.has_newer_topology = self.has_newer_topology or status == OTHER_EPOCH
                 handler.on_refusal(peer, status, payload[position:end])

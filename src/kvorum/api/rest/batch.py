@@ -273,7 +273,7 @@ def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None
         _fill_failure(outcome, payload, "timed_out", "")
         return
     found = decode_found(payload)
-    siblings = found.siblings
+    siblings = found.siblings if found.resolution < Resolution.SET else ()
     if not found.values:
         _fill_problem(outcome, *nothing_found(found.known, found.fallback_read))
     elif found.resolution >= Resolution.SET:

@@ -58,14 +58,7 @@ from kvorum.client.arguments import (
 from kvorum.client.ops import requests
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Request
-from kvorum.client.results import (
-    Found,
-    Stored,
-    as_element,
-    elements_of,
-    live_versions,
-    oldest_first,
-)
+from kvorum.client.results import WRITE_ORDER, Found, Stored, as_element, elements_of, live_versions
 from kvorum.client.runtime.turns import Turns
 from kvorum.errors import BadRequest, Overloaded, UndecodableValue
 from kvorum.model.quorum import Resolution
@@ -487,17 +480,16 @@ def counter_change(amount: int) -> bytes:
 
 def document_of(found: Found[bytes]) -> Any:
     """Return a set as a list, or a map as a dict, in a form that can be written as JSON."""
-    alive = [
-        (sibling, sibling.value) for sibling in oldest_first(found) if sibling.value is not None
-    ]
+    versions = sorted(live_versions(found), key=WRITE_ORDER)
     if found.resolution is not Resolution.MAP:
         # Concurrent additions of one element leave a value each.
-        elements = dict.fromkeys((data, sibling.content_type) for sibling, data in alive)
+        elements = dict.fromkeys([(version.data, version.content_type) for version in versions])
         return [json_of(data, bool(kind)) for data, kind in elements]
-    fields = [(*unpack_field(data), sibling.content_type) for sibling, data in alive]
-    return {
-        name.decode("utf-8", "replace"): json_of(data, bool(kind)) for name, data, kind in fields
-    }
+    document = {}
+    for version in versions:
+        name, data = unpack_field(version.data)
+        document[name.decode("utf-8", "replace")] = json_of(data, bool(version.content_type))
+    return document
 
 
 class AnySet(AnyElements[V]):

@@ -91,6 +91,7 @@ from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import live_until
+from kvorum.model.records.merge import first_live_head
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
@@ -140,6 +141,7 @@ from kvorum.wire.client_frames import (
     RESOLUTION_SHIFT,
     WHOLE_RECORD,
     PutRequest,
+    asks_only_presence,
     frame_flags,
     get_head,
     get_ok_frame,
@@ -964,15 +966,12 @@ class AtomicRequests(TableKind):
         flags = ATOMIC_RESPONSE_FLAGS | FOUND if record else ATOMIC_RESPONSE_FLAGS
         names = leader.replicas.encoded_ids(holders)
         context = context_of(request.key, record)
-        return get_ok_frame(
-            request.number,
-            flags,
-            self.groups.me,
-            names,
-            context,
-            1 if record else 0,
-            record[HEAD_BYTES:],
-        )
+        if record and request.put is None and asks_only_presence(frame_flags(request.payload)):
+            value = first_live_head(record)
+            count = 1 if value else 0
+        else:
+            value, count = record[HEAD_BYTES:], 1 if record else 0
+        return get_ok_frame(request.number, flags, self.groups.me, names, context, count, value)
 
     def finish(self, request: AtomicRequest, frame: bytes) -> None:
         """Send the response to an admitted request, and count it in the metrics.

@@ -27,6 +27,7 @@ from kvorum.model.binary import Unpack
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import NEVER, is_live, live_until
 from kvorum.model.records.merge import (
+    CONTENT_AT,
     EXPIRY_AT,
     dot_set_of,
     lacks_data,
@@ -54,9 +55,6 @@ from kvorum.model.records.version_vector import DOT_BYTES, DotSet, next_dot
 MAP: Final = Resolution.MAP
 NO_DOT: Final = bytes(DOT_BYTES)
 NAME_BYTES_MAX: Final = 0xFFFF
-# The offset of the part of a value that the client provides. The fields before it (dot, timestamps
-# and put id) are set by the coordinator.
-CONTENT_AT: Final = 48
 FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
 # Option of a change: its time to live replaces the lifetime, instead of only extending it.
@@ -77,9 +75,10 @@ def pack_field(name: bytes, data: bytes) -> bytes:
 
 def unpack_field(field: bytes) -> tuple[bytes, bytes]:
     """Decode a map field into name and data. Raises ``RecordInvalid`` if it is truncated."""
-    if len(field) < 2 or len(field) < 2 + _unpack_length(field, 0)[0]:
+    size = len(field)
+    end = 2 if size < 2 else 2 + (field[0] | field[1] << 8)
+    if size < end:
         raise RecordInvalid("a map field is truncated")
-    end = 2 + int(_unpack_length(field, 0)[0])
     return field[2:end], field[end:]
 
 

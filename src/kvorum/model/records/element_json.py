@@ -10,7 +10,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from kvorum.model.records.crdt_set_map import CONTENT_AT
+import msgspec
+
+from kvorum.model.records.merge import CONTENT_AT
 from kvorum.model.records.record import Value, split_values
 
 
@@ -19,9 +21,11 @@ def json_of(data: bytes, has_content_type: bool) -> Any:
     try:
         if has_content_type:
             return data.decode()
-        value = json.loads(data)
-        if b"\\u" in data or not data.isascii() or b"\0" in data:
-            json.dumps(value, ensure_ascii=False).encode()  # Fails for an unpaired surrogate.
+        try:
+            return msgspec.json.decode(data)
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            value = json.loads(data)  # This is slower, but accepts more, such as NaN and UTF-16.
+        json.dumps(value, ensure_ascii=False).encode()  # Fails for an unpaired surrogate.
         return value
     except ValueError:
         return {"base64": b64encode(data).decode()}

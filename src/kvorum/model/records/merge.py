@@ -18,6 +18,7 @@ from kvorum.model.records.record import (
     HEAD_BYTES,
     LWW,
     TOMBSTONE,
+    VALUE_HEAD_BYTES,
     Value,
     assemble,
     head_of,
@@ -28,6 +29,7 @@ from kvorum.model.records.record import (
     order_of,
     record_flags,
     split_values,
+    unpack_expiry_lengths,
     values_offset,
 )
 from kvorum.model.records.version_vector import DOT_BYTES, DotSet
@@ -38,6 +40,9 @@ DATA_DROPPED_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
 CLOCK_AT: Final = 16
 EXPIRY_AT: Final = 24
 PUT_ID_AT: Final = 32
+# The offset of the part of a value that the client provides. The fields before it (dot, timestamps
+# and put id) are set by the coordinator.
+CONTENT_AT: Final = 48
 
 
 def dot_set_of(record: bytes) -> DotSet:
@@ -210,6 +215,8 @@ def visible_values(record: bytes, now: int) -> list[Value]:
 
 def encode_visible(record: bytes, now: int) -> bytes:
     """Encode ``record`` for a response, with its values as ``visible_values`` returns them."""
+    if _is_visible_as_stored(record, now):
+        return record
     values: dict[bytes, bytes] = {}
     shown = {value.dot: value for value in visible_values(record, now)}
     for dot, encoded in values_by_dot(record).items():
@@ -221,6 +228,33 @@ def encode_visible(record: bytes, now: int) -> bytes:
     ordered = [values[dot] for dot in sorted(values)]
     seen = record[HEAD_BYTES : values_offset(record)]
     return assemble(flags & LWW, entry_count, run_count, seen, ordered)
+
+
+def _is_visible_as_stored(record: bytes, now: int) -> bool:
+    """Return whether no value has expired, and no two values are equal and may be duplicates."""
+    count, position = head_of(record)[4], values_offset(record)
+    contents: set[bytes] = set()
+    for _ in range(count):
+        expiry, length, _, type_length = unpack_expiry_lengths(record, position)
+        if 0 < expiry <= now:
+            return False
+        if count == 1:
+            return True
+        end = position + VALUE_HEAD_BYTES + length + type_length
+        contents.add(record[position + CONTENT_AT : end])
+        position = end
+    return len(contents) == count
+
+
+def first_live_head(record: bytes) -> bytes:
+    """Return the first value that is no tombstone, without its data, or else ``b""``."""
+    position = values_offset(record)
+    for _ in range(head_of(record)[4]):
+        _, length, flags, type_length = unpack_expiry_lengths(record, position)
+        if not flags & TOMBSTONE:
+            return record[position : position + CONTENT_AT] + bytes(VALUE_HEAD_BYTES - CONTENT_AT)
+        position += VALUE_HEAD_BYTES + length + type_length
+    return b""
 
 
 def as_tombstone(encoded: bytes) -> bytes:

@@ -73,6 +73,8 @@ _unpack_value: Final[Unpack[tuple[bytes, int, int, bytes, int, int, int, int]]] 
 )
 _unpack_order: Final[Unpack[tuple[bytes, int]]] = Struct("<16sQ").unpack_from
 _unpack_lengths: Final[Unpack[tuple[int, int, int]]] = Struct("<48xIBB").unpack_from
+# Unpacks a value's timestamp, data length and content type length.
+_unpack_clock_lengths: Final[Unpack[tuple[int, int, int]]] = Struct("<16xQ24xIxB").unpack_from
 # Unpacks a value's expiry, data length, flags and content type length.
 unpack_expiry_lengths: Final[Unpack[tuple[int, int, int, int]]] = Struct("<24xQ16xIBB").unpack_from
 # Unpacks a value's data length, flags and content type length.
@@ -198,10 +200,10 @@ def highest_clock(record: bytes) -> int:
     if value_count == 1:
         return int(_unpack_order(record, position)[1])
     for _ in range(value_count):
-        clock = int(_unpack_order(record, position)[1])
+        clock, length, type_length = _unpack_clock_lengths(record, position)
         if clock > highest:
             highest = clock
-        position = value_end(record, position)
+        position += VALUE_HEAD_BYTES + length + type_length
     return highest
 
 

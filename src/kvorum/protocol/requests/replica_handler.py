@@ -55,10 +55,12 @@ from kvorum.wire.batch_client import (
     RECORD,
     RECORD_CATCHING_UP,
     RECORD_DAMAGED,
+    RECORD_EQUAL,
     RECORD_INCOMPLETE,
     STALE_GENERATION,
     UNWRITABLE,
     USE_LARGE_CONNECTION,
+    digest_for_get,
     unpack_hint,
 )
 from kvorum.wire.batch_client import NOT_READY as PEER_NOT_READY
@@ -536,6 +538,21 @@ class ReplicaHandler(BatchHandler):
         if not behind:
             return RECORD
         return RECORD_CATCHING_UP if self.has_kept_data(partition) else RECORD_INCOMPLETE
+
+    @override
+    def on_get_unless_equal(
+        self, key: bytes, digest: bytes, epoch: int, generation: int, large: bool
+    ) -> int:
+        """Like ``on_get``, but do not send a record that the coordinator already has."""
+        status = self.on_get(key, epoch, generation, True)
+        if status == RECORD and digest_for_get(self.payload) == digest:
+            self.payload = b""
+            return RECORD_EQUAL
+        has_record = status in (RECORD, RECORD_CATCHING_UP, RECORD_INCOMPLETE)
+        if has_record and len(self.payload) > self._large_bytes and not large:
+            self.payload = b""
+            return USE_LARGE_CONNECTION
+        return status
 
     @override
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:

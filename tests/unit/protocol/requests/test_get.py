@@ -1,10 +1,19 @@
 """Tests the coordination of gets: read repair, expiry, large records and hedging."""
 
 from kvorum.client.results import Found
-from kvorum.model.records.merge import encode
+from kvorum.model.records.merge import as_tombstone, dot_set_of, encode, update
 from kvorum.model.records.record import lww_record
 from kvorum.model.records.stored_record import record_of
-from kvorum.wire.batch_client import LATER, OK, OP_GET, USE_LARGE_CONNECTION
+from kvorum.wire.batch_client import (
+    LATER,
+    OK,
+    OP_GET,
+    OP_PUT,
+    RECORD_EQUAL,
+    USE_LARGE_CONNECTION,
+    digest_for_get,
+)
+from kvorum.wire.client_frames import ONLY_PRESENCE
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.fault_points import HitsAt
 from tests.support.records import dot, seen_of_dots, value
@@ -42,6 +51,58 @@ def test_read_repair_continues_after_the_client_disconnects() -> None:
     harness.get(r=3, client=harness.client)
     harness.advance(DEADLINE_US + 10_000)
     assert harness.client.in_flight == 0
+    assert harness.client.take() == []
+
+
+def ask_for_presence(harness: OneNode) -> tuple[bytes, int]:
+    """Write a long value and ask for its presence. Return its record and the queried peer."""
+    record = write_record(harness, bytes(5000))
+    harness.get(r=2, flags=ONLY_PRESENCE)
+    (peer,) = [member for member in harness.others if harness.asked(member)]
+    assert [entry.body for entry in harness.asked(peer)] == [digest_for_get(record)]
+    assert harness.client.take() == []
+    return record, peer
+
+
+def test_presence_get_counts_a_peer_with_an_equal_record_and_omits_the_data() -> None:
+    harness = connected()
+    _, peer = ask_for_presence(harness)
+    harness.answers(peer, RECORD_EQUAL)
+    found = get_result(harness)
+    assert (found.data, set(found.replicas)) == ((b"",), {1, peer})
+    assert harness.asked(peer) == []
+
+
+def test_presence_get_accepts_the_whole_record_from_a_peer_that_ignores_the_digest() -> None:
+    harness = connected()
+    record, peer = ask_for_presence(harness)
+    harness.answers(peer, a_record(record))
+    assert get_result(harness).data == (b"",)
+
+
+def test_presence_get_repairs_a_peer_with_the_whole_record() -> None:
+    harness = connected()
+    record, peer = ask_for_presence(harness)
+    harness.answers(peer, OK)
+    assert get_result(harness)
+    assert [(one.op, record_of(one.body)) for one in harness.asked(peer)] == [(OP_PUT, record)]
+
+
+def test_presence_get_finds_a_delete_that_only_the_peer_has() -> None:
+    harness = connected()
+    record, peer = ask_for_presence(harness)
+    deleted = update(record, dot_set_of(record), as_tombstone(value(dot(9, 1))))
+    harness.answers(peer, a_record(deleted))
+    assert get_result(harness).deleted
+    assert record_of(harness.store.get(harness.key()) or b"") == deleted
+
+
+def test_get_does_not_count_an_equal_record_if_it_has_sent_no_digest() -> None:
+    harness = connected()
+    write_record(harness)
+    harness.get(r=2)
+    (peer,) = [member for member in harness.others if harness.asked(member)]
+    harness.answers(peer, RECORD_EQUAL)
     assert harness.client.take() == []
 
 

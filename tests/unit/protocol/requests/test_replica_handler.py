@@ -26,9 +26,11 @@ from kvorum.wire.batch_client import (
     RECORD,
     RECORD_CATCHING_UP,
     RECORD_DAMAGED,
+    RECORD_EQUAL,
     RECORD_INCOMPLETE,
     UNWRITABLE,
     USE_LARGE_CONNECTION,
+    digest_for_get,
 )
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import TableDrop
@@ -276,3 +278,16 @@ def test_replica_refuses_a_record_that_it_could_not_flush_but_accepts_a_smaller_
     large = encode(seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1), bytes(2 << 20))})
     assert receive_put(harness, as_stored_record(large)) == UNWRITABLE
     assert receive_put(harness, as_stored_record(OLD)) == OK
+
+
+def test_replica_returns_its_record_only_if_it_differs_from_the_digest() -> None:
+    harness = OneNode().connect()
+    handler = harness.node.replica_handler
+    harness.put(value=bytes(harness.config.large_bytes + 1), w=1)
+    digest = digest_for_get(local_record(harness))
+    assert handler.on_get_unless_equal(harness.key(), digest, 1, 0, False) == RECORD_EQUAL
+    assert handler.payload == b""
+    other = digest_for_get(b"another record")
+    assert handler.on_get_unless_equal(harness.key(), other, 1, 0, False) == USE_LARGE_CONNECTION
+    assert handler.on_get_unless_equal(harness.key(), other, 1, 0, True) == RECORD
+    assert handler.payload == local_record(harness)
