@@ -12,14 +12,13 @@ raises ``KeyError``.
 
 __version__ = "0.9.0.dev0"
 
-import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 # This import decides whether the other modules load as pure Python or as compiled extension
 # modules, so it must come first.
 from kvorum.base import libraries as libraries
-from kvorum.base.text_encoding import bare
+from kvorum.base import variables
 from kvorum.errors import (
     BadContext,
     BadRequest,
@@ -211,7 +210,7 @@ def _nodes(addresses: str | list[str] | None) -> str | list[str]:
         return addresses
     from kvorum.client.net.addresses import DEFAULT_NODES
 
-    return bare(os.environ.get("KVORUM_NODES", "")) or DEFAULT_NODES
+    return variables.variable(variables.NODES_VARIABLE) or DEFAULT_NODES
 
 
 def _options(
@@ -221,15 +220,15 @@ def _options(
         "timeout_seconds": timeout_seconds,
         "only_given": only_given,
         "software": f"kvorum {__version__}",
-        "secure": bare(os.environ.get("KVORUM_SECURE", "")) if secure is None else secure,
-        "zone": _place("zone", zone, "KVORUM_ZONE"),
-        "region": _place("region", region, "KVORUM_REGION"),
+        "secure": variables.variable(variables.SECURE_VARIABLE) if secure is None else secure,
+        "zone": _place("zone", zone, variables.ZONE_VARIABLE),
+        "region": _place("region", region, variables.REGION_VARIABLE),
     }
 
 
-def _place(kind: str, name: object, variable: str) -> str:
+def _place(kind: str, name: object, default_variable: str) -> str:
     if name is None:
-        return bare(os.environ.get(variable, ""))
+        return variables.variable(default_variable)
     if not isinstance(name, str):
         raise BadRequest(f"{kind} must be the name of a {kind}, as a str, not {name!r}")
     return name
@@ -237,7 +236,7 @@ def _place(kind: str, name: object, variable: str) -> str:
 
 def _spans(tracing: object) -> "Spans | None":
     if tracing is None:
-        setting = bare(os.environ.get("KVORUM_TRACING", "")).lower()
+        setting = variables.variable(variables.TRACING_VARIABLE).lower()
         if setting not in ("", "0", "false", "1", "true"):
             raise BadRequest(
                 f"KVORUM_TRACING={setting}: must be 1 to enable tracing, or 0 to disable it"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import msgspec
 
 from kvorum.base.overrides import override
+from kvorum.base.variables import variable
 from kvorum.importer.writer import ImportProgress
 
 if TYPE_CHECKING:
@@ -132,6 +133,6 @@ class ResumePoint:
 
 
 def _state_folder() -> Path:
-    configured = os.environ.get("XDG_STATE_HOME", "")
+    configured = variable("XDG_STATE_HOME")
     base = Path(configured) if os.path.isabs(configured) else Path.home() / ".local" / "state"
     return base / "kvorum"

@@ -1,12 +1,12 @@
 """Tells operators what a pod is doing, in its log and in ``kubectl describe pod``."""
 
-import os
 import re
 import time
 from typing import Final
 
 import structlog
 
+from kvorum.base.variables import variable
 from kvorum.kubernetes.api import Api, ApiError
 
 # Kubernetes deletes events after an hour, so a lasting condition must be repeated.
@@ -39,7 +39,7 @@ class Events:
                 "kind": "Pod",
                 "namespace": self._api.namespace,
                 "name": self._pod,
-                "uid": os.environ.get("POD_UID", ""),
+                "uid": variable("POD_UID"),
             },
             "source": {"component": "kvorum"},
             "type": "Warning" if is_warning else "Normal",

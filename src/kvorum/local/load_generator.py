@@ -22,8 +22,8 @@ from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple
 
 from kvorum.base.operating_system import accept_interrupts, new_event_loop
+from kvorum.base.variables import REGION_VARIABLE, SECURE_VARIABLE, ZONE_VARIABLE, variable
 from kvorum.client.async_client import AsyncClient, AsyncTable
-from kvorum.client.runtime.variables import region_of_client, secure_file, zone_of_client
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import DurabilityName
 
@@ -145,7 +145,7 @@ class LoadGenerator:
         clients = [self.client(number) for number in range(load.connections)]
         reporter = asyncio.create_task(self.report_periodically("load"))
         try:
-            async with AsyncClient(load.addresses, secure=secure_file()) as filler:
+            async with AsyncClient(load.addresses, secure=variable(SECURE_VARIABLE)) as filler:
                 await self.fill(filler.table(load.table))
             for client in clients:
                 await client.connect()
@@ -170,9 +170,9 @@ class LoadGenerator:
             addresses,
             timeout_seconds=REQUEST_TIMEOUT_SECONDS,
             only_given=self.load.through_one,
-            secure=secure_file(),
-            zone=zone_of_client(),
-            region=region_of_client(),
+            secure=variable(SECURE_VARIABLE),
+            zone=variable(ZONE_VARIABLE),
+            region=variable(REGION_VARIABLE),
         )
 
     async def fill(self, table: AsyncTable) -> None:

@@ -17,6 +17,7 @@ import structlog
 from kvorum.base.config import NodeConfig
 from kvorum.base.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.base.overrides import override
+from kvorum.base.variables import variable
 from kvorum.errors import without_secrets
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
@@ -190,7 +191,7 @@ class ServerEnvironment(Environment):
         if origin not in self._logged_errors:
             self._logged_errors.add(origin)
             log_traceback(error)
-        if path := os.environ.get(ERROR_FILE_VARIABLE):
+        if path := variable(ERROR_FILE_VARIABLE):
             with open(path, "a", encoding="utf-8") as file:
                 traceback.print_exception(error, file=file)
 

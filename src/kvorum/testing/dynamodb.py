@@ -15,6 +15,7 @@ import msgspec
 from kvorum.base.build_info import started_by
 from kvorum.base.overrides import override
 from kvorum.base.terminal_text import escaped
+from kvorum.base.variables import variable
 from kvorum.client.net.addresses import Address
 from kvorum.dynamodb.emulator.trial import Result, Selection
 from kvorum.errors import CommandFailed
@@ -202,7 +203,7 @@ class _Printer:
 
 def variables_for(endpoint_url: str) -> dict[str, str]:
     """Return the environment variables that point AWS SDKs to an endpoint."""
-    region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION")
+    region = variable("AWS_DEFAULT_REGION", "AWS_REGION")
     return {
         "AWS_ENDPOINT_URL_DYNAMODB": endpoint_url,
         "AWS_ENDPOINT_URL_DYNAMODB_STREAMS": endpoint_url,
@@ -217,7 +218,7 @@ def variables_for(endpoint_url: str) -> dict[str, str]:
 
 def _without_proxy(host: str) -> dict[str, str]:
     """Return the variables that make SDKs reach a host directly, even if HTTP_PROXY is set."""
-    exempt = os.environ.get("no_proxy") or os.environ.get("NO_PROXY") or ""
+    exempt = variable("no_proxy", "NO_PROXY")
     if exempt != "*" and host not in exempt.split(","):
         exempt = f"{exempt},{host}".lstrip(",")
     return {"NO_PROXY": exempt, "no_proxy": exempt}

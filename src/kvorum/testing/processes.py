@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 import kvorum
+from kvorum.base.variables import NODES_VARIABLE
 from kvorum.client.sync_client import Client
 from kvorum.errors import InUse
 from kvorum.local.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports, node_name
@@ -19,7 +20,6 @@ from kvorum.model.quorum import Durability
 from kvorum.server.disk.engine_registry import development_engine
 
 ATTEMPTS: Final = 5
-NODES_VARIABLE: Final = "KVORUM_NODES"
 C = TypeVar("C", bound=LocalCluster)
 
 

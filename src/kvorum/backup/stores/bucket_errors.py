@@ -15,6 +15,7 @@ from obstore import exceptions
 
 from kvorum.backup.stores.providers import Provider
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable, CredentialsExpired
+from kvorum.base.variables import variable
 
 # Text as a code: obstore has no attributes for the status, the error code or a redirect.
 STATUS: Final = re.compile(r"\bstatus(?: code)?: ([0-9]{3})\b")
@@ -95,7 +96,7 @@ def _denial(problem: str, code: str, url: str, provider: Provider) -> BucketDeni
     advice = f"Check the credentials ({provider.variables}) and their permissions"
     if code == "RequestTimeTooSkewed":
         advice = "Correct the clock of this machine"
-    elif code == "ExpiredToken" and os.environ.get("AWS_SESSION_TOKEN"):
+    elif code == "ExpiredToken" and variable("AWS_SESSION_TOKEN"):
         advice = (
             "Start the command again with a new AWS_SESSION_TOKEN, or use AWS_PROFILE, whose "
             "credentials can be renewed while the command runs"

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from kvorum.base.bounded_input import read_file
+from kvorum.base.variables import variable
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 CREDENTIALS_VARIABLE: Final = "KVORUM_BUCKET_CREDENTIALS"
@@ -70,7 +71,7 @@ def parse_url(text: str) -> BucketUrl:
 
 def find_provider(url: BucketUrl) -> Provider:
     """Read the settings for a bucket. Raises ``SettingsInvalid`` or ``CommandFailed``."""
-    source = _variable(CREDENTIALS_VARIABLE)
+    source = variable(CREDENTIALS_VARIABLE)
     if source not in ("", "instance"):
         raise SettingsInvalid(f"{CREDENTIALS_VARIABLE}: must be 'instance', or not set")
     provider = PROVIDERS[url.scheme]()
@@ -102,13 +103,8 @@ def _is_endpoint(text: str) -> bool:
         return False
 
 
-def _variable(*names: str) -> str:
-    """Return the value of the first of these environment variables that is set."""
-    return next(filter(None, (os.environ.get(name, "").strip() for name in names)), "")
-
-
 def _has_all(*names: str) -> bool:
-    return all(map(_variable, names))
+    return all(map(variable, names))
 
 
 def _amazon() -> Provider:
@@ -119,26 +115,26 @@ def _amazon() -> Provider:
         or _has_all("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
     )
     names = ("access_key_id", "secret_access_key", "session_token")
-    config = {name: _variable(f"AWS_{name.upper()}") for name in names}
+    config = {name: variable(f"AWS_{name.upper()}") for name in names}
     if not any(config.values()) and not has_role:
         if profile.keys() & {"role_arn", "sso_session", "sso_start_url"}:
             raise SettingsInvalid(
                 "kvorum can only use an AWS profile that has access keys or a credential_process. "
                 "Add and select another profile with the line: credential_process = aws configure "
-                f"export-credentials --profile {_variable('AWS_PROFILE') or 'default'}"
+                f"export-credentials --profile {variable('AWS_PROFILE') or 'default'}"
             )
         config = {name: profile.get(f"aws_{name}", "") for name in names}
         if not any(config.values()) and (command := profile.get("credential_process")):
             config = _run_credential_process(command)
     has_keys = bool(config["access_key_id"] and config["secret_access_key"])
-    endpoint = _variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+    endpoint = variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
     config |= {
         "endpoint": endpoint or profile.get("endpoint_url", ""),
-        "region": _variable("AWS_REGION", "AWS_DEFAULT_REGION") or profile.get("region", ""),
+        "region": variable("AWS_REGION", "AWS_DEFAULT_REGION") or profile.get("region", ""),
         "disable_bulk_delete": "true",  # Not every compatible server has that operation.
     }
     variables = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
-    bundle = _variable("AWS_CA_BUNDLE") or profile.get("ca_bundle")
+    bundle = variable("AWS_CA_BUNDLE") or profile.get("ca_bundle")
     authorities = _read_authorities(bundle) if bundle else b""
     return Provider(
         "S3Store", config, config["endpoint"], has_keys or has_role, variables, authorities
@@ -180,10 +176,10 @@ def _read_authorities(file: str) -> bytes:
 
 def _aws_profile() -> dict[str, str]:
     """Return the settings of the selected profile in the files of the AWS command line."""
-    name = _variable("AWS_PROFILE") or "default"
+    name = variable("AWS_PROFILE") or "default"
     settings: dict[str, str] = {}
-    config_file = _variable("AWS_CONFIG_FILE") or "~/.aws/config"
-    credentials_file = _variable("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials"
+    config_file = variable("AWS_CONFIG_FILE") or "~/.aws/config"
+    credentials_file = variable("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials"
     for file in (config_file, credentials_file):
         parser = configparser.RawConfigParser(strict=False)
         try:
@@ -202,45 +198,43 @@ def _aws_profile() -> dict[str, str]:
 
 
 def _google() -> Provider:
-    settings = _variable("APPDATA") if os.name == "nt" else Path(_variable("HOME"), ".config")
+    settings = variable("APPDATA") if os.name == "nt" else Path(variable("HOME"), ".config")
     has_login = os.path.exists(Path(settings, "gcloud", "application_default_credentials.json"))
-    credentials = _variable(
+    credentials = variable(
         "GOOGLE_APPLICATION_CREDENTIALS",
         "GOOGLE_SERVICE_ACCOUNT",
         "GOOGLE_SERVICE_ACCOUNT_PATH",
         "GOOGLE_SERVICE_ACCOUNT_KEY",
         "GOOGLE_BEARER_TOKEN",
     )
-    endpoint = _variable("GOOGLE_BASE_URL", "STORAGE_EMULATOR_HOST")
-    config = {"base_url": endpoint, "bearer_token": _variable("GOOGLE_BEARER_TOKEN")}
+    endpoint = variable("GOOGLE_BASE_URL", "STORAGE_EMULATOR_HOST")
+    config = {"base_url": endpoint, "bearer_token": variable("GOOGLE_BEARER_TOKEN")}
     variables = "GOOGLE_APPLICATION_CREDENTIALS"
     return Provider("GCSStore", config, endpoint, has_login or bool(credentials), variables)
 
 
 def _azure() -> Provider:
-    pairs = [
-        part.partition("=") for part in _variable("AZURE_STORAGE_CONNECTION_STRING").split(";")
-    ]
+    pairs = [part.partition("=") for part in variable("AZURE_STORAGE_CONNECTION_STRING").split(";")]
     fields = {name: value for name, _, value in pairs}
     if "AccountName" in fields and "EndpointSuffix" in fields:
         host = f"{fields['AccountName']}.blob.{fields['EndpointSuffix']}"
         fields.setdefault("BlobEndpoint", f"https://{host}")
 
     def setting(field: str, *names: str) -> str:
-        return _variable(*(f"AZURE_STORAGE_{name}" for name in names)) or fields.get(field, "")
+        return variable(*(f"AZURE_STORAGE_{name}" for name in names)) or fields.get(field, "")
 
     config = {
         "account_name": setting("AccountName", "ACCOUNT_NAME", "ACCOUNT"),
         "account_key": setting("AccountKey", "ACCOUNT_KEY", "ACCESS_KEY", "KEY"),
         "sas_key": setting("SharedAccessSignature", "SAS_TOKEN", "SAS_KEY"),
-        "token": _variable("AZURE_STORAGE_TOKEN"),
-        "endpoint": setting("BlobEndpoint", "ENDPOINT") or _variable("AZURE_ENDPOINT"),
+        "token": variable("AZURE_STORAGE_TOKEN"),
+        "endpoint": setting("BlobEndpoint", "ENDPOINT") or variable("AZURE_ENDPOINT"),
     }
     has_credentials = (
         any(config[name] for name in ("account_key", "sas_key", "token"))
         or _has_all("AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_CLIENT_SECRET")
         or _has_all("AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE")
-        or _variable("AZURE_USE_AZURE_CLI") == "true"
+        or variable("AZURE_USE_AZURE_CLI") == "true"
     )
     variables = "AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY, or AZURE_STORAGE_CONNECTION_STRING"
     return Provider("AzureStore", config, config["endpoint"], has_credentials, variables)

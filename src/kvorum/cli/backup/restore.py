@@ -1,6 +1,5 @@
 """The command ``kvorum restore``."""
 
-import os
 import shlex
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -18,6 +17,7 @@ from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.saved_users import Keys, RestoredUsers, restore_users
 from kvorum.backup.stores.location import BackupPath
+from kvorum.base.variables import variable
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.output import (
     Source,
@@ -97,7 +97,7 @@ def restore(
         )
     if keep_keys and table:
         raise SettingsInvalid("--keep-keys and --table cannot be combined: a table has no users")
-    keys = Keys.UNDISCLOSED if "KUBERNETES_SERVICE_HOST" in os.environ else Keys.NEW
+    keys = Keys.UNDISCLOSED if variable("KUBERNETES_SERVICE_HOST") else Keys.NEW
     keys = Keys.SAVED if keep_keys else keys
     source = open_location(location, key_file)
     options = {"--table": table, "--as": new_name, "--key-file": key_file}

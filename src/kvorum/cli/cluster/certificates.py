@@ -6,12 +6,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
+from kvorum.base.variables import SECURE_VARIABLE, variable
 from kvorum.cli.framework.common_options import utf8
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_new
 from kvorum.client.net.addresses import parse_address, parse_addresses
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
-from kvorum.client.runtime.variables import secure_file
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.host_checks import advertised_host_error, is_wildcard
 from kvorum.model.cluster.topology import MEMBER_NAME
@@ -336,7 +336,7 @@ def ca(
     Save the output as a file to use it with curl --cacert, in a browser, or as KVORUM_SECURE of a
     client.
     """
-    certificates = read_ca(file or secure_file() or CLUSTER_FILE)
+    certificates = read_ca(file or variable(SECURE_VARIABLE) or CLUSTER_FILE)
     if address is None:
         text = "".join(map(pem_of, certificates))
     else:

@@ -2,11 +2,11 @@
 
 from typing import Annotated, NamedTuple
 
+from kvorum.base.variables import SECURE_VARIABLE, variable
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Limit, Nodes, Rate, connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.net.credentials import format_connection_url, read_connection_config
-from kvorum.client.runtime.variables import secure_file
 from kvorum.client.sync_client import Client
 from kvorum.client.user_types import LEVELS, User, UserAction, UserChanged
 from kvorum.errors import SettingsInvalid
@@ -137,7 +137,7 @@ def list_users(nodes: Nodes = DEFAULT_NODES) -> None:
 
 
 def _connect(nodes: str) -> Client:
-    if not read_connection_config(nodes, secure_file()).secure:
+    if not read_connection_config(nodes, variable(SECURE_VARIABLE)).secure:
         raise SettingsInvalid(NO_TLS)
     return connect_to(nodes)
 

@@ -11,6 +11,7 @@ from typing import Annotated, Final
 
 from kvorum.base.file_errors import using
 from kvorum.base.overrides import override
+from kvorum.base.variables import SECURE_VARIABLE
 from kvorum.cli.framework.common_options import connect_to, directory
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
@@ -19,7 +20,6 @@ from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.serve import ParentDescriptor, ReadyDescriptor, report_ready
 from kvorum.cli.node.settings import SettingsFile, read_address, read_config
 from kvorum.client.net.addresses import Address
-from kvorum.client.net.credentials import SECURE_VARIABLE
 from kvorum.dynamodb.emulator.behaviors import Behavior, behaviors_without
 from kvorum.dynamodb.emulator.service import EmulatorApi
 from kvorum.dynamodb.server.runtime import add_native_port

@@ -5,18 +5,18 @@ import warnings
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, Self
 
 from kvorum.base.overrides import override
+from kvorum.base.variables import (
+    NODES_VARIABLE,
+    REGION_VARIABLE,
+    SECURE_VARIABLE,
+    ZONE_VARIABLE,
+    variable,
+)
 from kvorum.cli.framework.error_handling import note_cluster_reached
 from kvorum.cli.framework.output import out, quoted, typed_bytes
 from kvorum.client.net.addresses import COPY_ADVICE
 from kvorum.client.net.addresses import DEFAULT_NODES as DEFAULT_NODES
 from kvorum.client.net.credentials import is_connection_url, read_connection_config
-from kvorum.client.runtime.variables import (
-    REGION_VARIABLE,
-    ZONE_VARIABLE,
-    region_of_client,
-    secure_file,
-    zone_of_client,
-)
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NodeTooOld, NoNodeReachable, SettingsInvalid
 from kvorum.model.quorum import DurabilityName
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable
     from kvorum.client.inspection_results import TableDescription
 
-NODES_VARIABLE: Final = "KVORUM_NODES"
 DEFAULT_TIMEOUT_SECONDS: Final = 10.0
 # The timeout for changes to the cluster. If too few of the nodes that vote on a change respond, the
 # error arrives only after 8 s, so the command must wait longer than that.
@@ -197,9 +196,9 @@ def connect_to(
     ``secure`` is the file with the cluster's CA, and defaults to ``KVORUM_SECURE``. ``region`` is
     the preferred region, and defaults to ``KVORUM_REGION``.
     """
-    secure = secure_file() if secure is None else secure
+    secure = variable(SECURE_VARIABLE) if secure is None else secure
     note_cluster_reached(False)
-    region = region_of_client() if region is None else region
+    region = variable(REGION_VARIABLE) if region is None else region
     try:
         login = read_connection_config(nodes, secure)
     except BadRequest as error:
@@ -213,7 +212,7 @@ def connect_to(
                 timeout_seconds=timeout_seconds,
                 secure=secure,
                 software="kvorum command",  # Lets a full node tell it from a leaking program.
-                zone=zone_of_client(),
+                zone=variable(ZONE_VARIABLE),
                 region=region,
             )
         note_cluster_reached(True)

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from kvorum.client.net.tls import Trust
 
 SCHEME: Final = "kvorum://"
-SECURE_VARIABLE: Final = "KVORUM_SECURE"
 # The label of the PEM blocks in ``cluster.pem`` that hold the secrets from which users' keys are
 # derived. The block with the current secret comes first.
 USERS_KEY: Final = "KVORUM USERS KEY"
@@ -141,14 +140,14 @@ def _read_pem(file: str) -> str:
     """Return the text of a PEM file. Raises ``SettingsInvalid`` if the file has no certificate."""
     if is_connection_url(str(file)):
         raise SettingsInvalid(
-            f"{SECURE_VARIABLE} or the secure option must be the path of a file, but is a "
+            "KVORUM_SECURE or the secure option must be the path of a file, but is a "
             "connection URL. Put the URL into KVORUM_NODES, or pass it as the address"
         )
     try:
         text = read_pem(file)
     except OSError as error:
         raise SettingsInvalid(
-            f"{file}: {error.strerror}; check the path in {SECURE_VARIABLE} or the secure option"
+            f"{file}: {error.strerror}; check the path in KVORUM_SECURE or the secure option"
         ) from None
     if not blocks_in(text):
         raise SettingsInvalid(

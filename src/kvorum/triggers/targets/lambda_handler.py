@@ -12,6 +12,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from kvorum.base.overrides import override
+from kvorum.base.variables import variable
 from kvorum.errors import BadRequest, UndecodableValue
 from kvorum.triggers.event import Event
 from kvorum.triggers.sources.source import Source
@@ -24,7 +25,7 @@ EXPIRY_IDENTITY: Final = {"type": "Service", "principalId": "dynamodb.amazonaws.
 
 
 def _region() -> str:
-    return os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or "us-east-1"
+    return variable("AWS_REGION", "AWS_DEFAULT_REGION") or "us-east-1"
 
 
 def runtime_variables(name: str) -> dict[str, str]:
