@@ -84,19 +84,20 @@ def test_macos_runs_the_demo(monkeypatch):
     assert (result["acknowledged"], result["lost"], result["differing"]) == (1000, 0, 0)
 
 
-@pytest.mark.parametrize("tool", ["ps", "lsof"])
-def test_processes_are_inspected_on_macos_without_the_proc_file_system(tool, tmp_path, monkeypatch):
-    program = {
-        "ps": "while time.process_time() < 1.2: pass\n"  # Linux's ps shows whole seconds.
-        "print(busy_seconds(os.getpid()) >= 1 and busy_seconds(2**22 + 1) == 0)",
-        "lsof": "with open('file', 'w'): held = has_file_open(os.getpid(), 'file')\n"
-        "print(held and not has_file_open(os.getpid(), 'file'))",
-    }[tool]
+INSPECTION = """
+import os, time
+from kvorum.base.operating_system import busy_seconds, has_file_open
+while time.process_time() < 0.3: pass
+with open("file", "w"):
+    held = has_file_open(os.getpid(), "file")
+print(busy_seconds(os.getpid()) >= 0.2, busy_seconds(2**22 + 1))
+print(held, has_file_open(os.getpid(), "file"))
+"""
+
+
+def test_processes_are_inspected_on_macos_without_the_proc_file_system(tmp_path, monkeypatch):
     imitate("darwin", monkeypatch)
-    imports = (
-        "import os, time\nfrom kvorum.base.operating_system import busy_seconds, has_file_open\n"
-    )
-    assert python("-c", imports + program, cwd=tmp_path) == "True\n"
+    assert python("-c", INSPECTION, cwd=tmp_path) == "True 0.0\nTrue False\n"
 
 
 def test_windows_runs_clients_and_client_commands(tmp_path, monkeypatch):

@@ -70,13 +70,15 @@ class S3Server:
         for name in (
             *endpoints,
             "AWS_METADATA_ENDPOINT",
+            "AWS_EC2_METADATA_SERVICE_ENDPOINT",
             "AZURE_MSI_ENDPOINT",
             "IDENTITY_ENDPOINT",
         ):
             monkeypatch.setenv(name, self.endpoint)
         for name in ("GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"):
             monkeypatch.setenv(name, self.endpoint.partition("://")[2])
-        monkeypatch.setenv("HOME", os.devnull)
+        for name in ("HOME", "BOTO_CONFIG"):
+            monkeypatch.setenv(name, os.devnull)
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
         name = f"bucket-{next(_numbers)}"

@@ -41,7 +41,6 @@ FS_IOC_SETFLAGS: Final = 0x40086602
 FS_NOCOW_FL: Final = 0x00800000
 M_ARENA_MAX: Final = -8  # A parameter of glibc's mallopt.
 READ_AHEAD_BYTES: Final = 128 << 10  # Linux may ignore the rest of a larger request.
-TOOL_TIMEOUT_SECONDS: Final = 10.0
 INSTALL_COMPILER: Final = (
     "xcode-select --install" if sys.platform == "darwin" else "on Debian: apt-get install gcc"
 )
@@ -473,20 +472,13 @@ def usable_cores() -> int:
 
 
 def resident_memory_bytes() -> int:
-    """Return the physical memory that this process uses, or 0 if that is unknown.
+    """Return the physical memory that this process uses, or 0 if that is unknown."""
+    with suppress(OSError):  # The process may have run out of file descriptors.
+        import psutil
 
-    On macOS this is the peak usage.
-    """
-    if sys.platform == "darwin":
-        import resource
-
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    elif sys.platform == "linux":
-        with suppress(OSError), open(f"{PROC}/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-        return 0
-    else:
-        return 0
+        with suppress(psutil.Error):
+            return int(psutil.Process().memory_info().rss)
+    return 0
 
 
 def busy_seconds(pid: int) -> float:
@@ -494,59 +486,29 @@ def busy_seconds(pid: int) -> float:
 
     Returns 0 if the process does not exist or the system does not report the time.
     """
+    import psutil
+
     seconds = 0.0
-    if sys.platform == "darwin":
-        # The format is [hours:]minutes:seconds.
-        with suppress(ValueError):
-            for part in _output_of("/bin/ps", "-o", "time=", "-p", str(pid)).split(":"):
-                seconds = seconds * 60 + float(part)
-    else:
-        threads = f"{PROC}/{pid}/task"
-        with suppress(OSError):
-            for thread in os.listdir(threads):
-                with suppress(OSError), open(f"{threads}/{thread}/schedstat", "rb") as file:
-                    running, waiting, _ = file.read().split()
-                    seconds += (int(running) + int(waiting)) / 1e9
+    with suppress(OSError, psutil.Error):
+        times = psutil.Process(pid).cpu_times()
+        seconds = times.user + times.system
+        threads = f"{PROC}/{pid}/task"  # psutil has no call for the waiting time.
+        for thread in os.listdir(threads):
+            with suppress(OSError), open(f"{threads}/{thread}/schedstat", "rb") as file:
+                seconds += int(file.read().split()[1]) / 1e9
     return seconds
 
 
 def has_file_open(pid: int, path: str | os.PathLike[str]) -> bool:
     """Return whether a process exists, may be inspected by this user, and has a file open."""
-    try:
-        if sys.platform == "darwin":
-            # Check first whether the process exists. Usually it does not, which saves the slow
-            # start of lsof.
-            os.kill(pid, 0)
-            listed = _output_of("lsof", "-w", "-t", "-a", "-p", str(pid), "--", os.fspath(path))
-            return str(pid) in listed.split()
-        else:
-            wanted = os.stat(path)
-            for descriptor in os.listdir(f"{PROC}/{pid}/fd"):
-                # The descriptor may have been closed in the meantime.
-                with suppress(FileNotFoundError):
-                    if os.path.samestat(os.stat(f"{PROC}/{pid}/fd/{descriptor}"), wanted):
-                        return True
-            return False
-    except OSError:
-        return False
+    import psutil
 
-
-def _output_of(*command: str) -> str:
-    """Return the standard output of a system tool, or an empty string if it cannot be run."""
-    import subprocess
-
-    try:
-        return subprocess.run(
-            command,
-            env={"PATH": "/usr/sbin:/usr/bin:/bin", "LC_ALL": "C"},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=TOOL_TIMEOUT_SECONDS,
-            check=False,
-        ).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
+    with suppress(OSError, ValueError, psutil.Error):  # A negative pid raises ValueError.
+        for file in psutil.Process(pid).open_files():
+            with suppress(FileNotFoundError):  # The file may have been deleted in the meantime.
+                if os.path.samefile(file.path, path):
+                    return True
+    return False
 
 
 @contextmanager

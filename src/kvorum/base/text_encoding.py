@@ -5,10 +5,12 @@ are shown as base64url without padding (RFC 4648, section 5).
 """
 
 from binascii import a2b_base64, b2a_base64
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from typing import Final
 
-UTF16_MARKS: Final = (BOM_UTF16_LE, BOM_UTF16_BE)
+# The results of ``encoding_of`` for text that begins with a byte-order mark. Input that may be
+# binary is converted only if it has such a mark.
+MARKED_WIDE_ENCODINGS: Final = ("utf-16", "utf-32")
+MARKED_ENCODINGS: Final = ("utf-8-sig", *MARKED_WIDE_ENCODINGS)
 _TO_URL: Final = bytes.maketrans(b"+/", b"-_")
 _FROM_URL: Final = bytes.maketrans(b"-_", b"+/")
 
@@ -27,16 +29,23 @@ def from_base64url(text: bytes) -> bytes:
     return a2b_base64(plain + b"=" * (-len(plain) % 4), strict_mode=True)
 
 
-def as_utf8(data: bytes) -> bytes:
-    """Convert text to UTF-8 without a byte-order mark.
+def encoding_of(head: bytes) -> str:
+    """Return the encoding of a text, UTF-8, UTF-16 or UTF-32, from its first four bytes.
 
-    Text without such a mark is returned unchanged.
-
-    Raises ``UnicodeDecodeError`` if the text has a UTF-16 byte-order mark but is not valid UTF-16.
+    Code pages are never guessed, because a wrong guess would silently change keys and values.
     """
-    if data.startswith(UTF16_MARKS):
-        return data.decode("utf-16").encode()
-    return data.removeprefix(BOM_UTF8)
+    from json import detect_encoding  # Imported here, so that ``import kvorum`` stays fast.
+
+    return detect_encoding(head)
+
+
+def as_utf8(data: bytes) -> bytes:
+    """Convert text to UTF-8 without a byte-order mark. Raises ``UnicodeDecodeError``.
+
+    Text that needs no conversion is neither copied nor validated.
+    """
+    encoding = encoding_of(data)
+    return data if encoding == "utf-8" else data.decode(encoding).encode()
 
 
 def cut_text(data: bytes, length: int) -> bytes:

@@ -1,15 +1,13 @@
 r"""Splits CSV into records, in either of the two ways in which programs escape a quote.
 
 Most programs double it, as RFC 4180 says. cqlsh, Spark and MySQL put a backslash before it, and
-before a backslash. The first record with an escaped quote shows which way a file uses: ``"C:\"`` is
-valid in the standard, whereas ``say \"hi\"`` is valid only with backslashes. A file without
-such a record is read as standard CSV, with a warning if the other way would give other values.
+before a backslash. The way is never guessed: without ``--escape``, a file is read as standard CSV.
+A backslash escape is then an error if the standard forbids it, and otherwise causes a warning.
 """
 
 import csv
 import re
 from collections.abc import Iterator
-from itertools import chain
 from typing import Final, Literal
 
 from kvorum.errors import CommandFailed
@@ -25,9 +23,9 @@ _MYSQL_SEQUENCES: Final = {
     "N": "", "0": "\0", "b": "\b", "n": "\\\n", "r": "\\\r", "t": "\\\t", "Z": "\x1a",
 }  # fmt: skip
 _OPTIONS: Final = "--escape mysql if MySQL or MariaDB wrote it, or else with --escape backslash"
-_GUESSED: Final = (
-    "a quote is escaped with a backslash, so backslashes were taken for escapes from here on. To "
-    f"confirm that, import the file with {_OPTIONS}"
+_ESCAPED_QUOTE: Final = (
+    f"If the file escapes quotes with backslashes, import it again with {_OPTIONS}. If its "
+    "backslashes are text, use --escape double"
 )
 _AMBIGUOUS: Final = (
     "a backslash was kept as text, but may be an escape. If it is one, import the file again with "
@@ -41,13 +39,12 @@ class CsvRecords:
     def __init__(self, delimiter: str, spaced: bool, warnings: DataWarnings) -> None:
         self._delimiter = delimiter
         self._spaced = spaced
-        self._opening_quote = ' *+"' if spaced else '"'
         self._warnings = warnings
 
     def read(self, lines: Iterator[str], first_line: int, escape: Escape | None) -> Records:
-        """Detect ``escape`` if it is None. Raises ``CommandFailed`` for unbalanced quotes."""
+        """Raises ``CommandFailed`` if a record is not valid with this kind of escape."""
         if escape is None:
-            return self._detect(lines, first_line)
+            return self._read_unspecified(lines, first_line)
         if escape == "mysql":
             return self._read_mysql(lines, first_line)
         if escape == "backslash":
@@ -93,8 +90,8 @@ class CsvRecords:
 
         return self._read((_SEQUENCE.sub(replaced, line) for line in lines), first_line, "\\")
 
-    def _detect(self, lines: Iterator[str], line: int) -> Records:
-        """Read standard CSV until a record shows how quotes are escaped."""
+    def _read_unspecified(self, lines: Iterator[str], first_line: int) -> Records:
+        """Read standard CSV, and report the backslashes that could be escapes."""
         taken: list[str] = []  # The lines of the current record.
 
         def take() -> Iterator[str]:
@@ -102,48 +99,22 @@ class CsvRecords:
                 taken.append(text)
                 yield text
 
-        records = self._read(take(), line)
-        # The records that backslash escapes would have changed: the first line, and their number.
-        ambiguous_line = ambiguous_rows = 0
-        while True:
-            try:
-                record = next(records, None)
-            except CommandFailed:
-                break
-            if record is None:
-                if ambiguous_rows:
-                    self._warnings.note("escape", ambiguous_line, _AMBIGUOUS, ambiguous_rows)
-                return
-            text = "".join(taken)
-            if self._shows_escape(text, record[1]):
-                break
-            if "\\" in text and self._may_have_escapes(text, record[1]):
-                ambiguous_line, ambiguous_rows = ambiguous_line or line, ambiguous_rows + 1
-            yield record
-            line += len(taken)
-            taken.clear()
-        text = "".join(taken)
-        uses_backslashes = (
-            '\\"' in text and not self._is_standard(text) and self._begins_with_backslashes(text)
-        )
-        if uses_backslashes and ambiguous_line:
-            raise CommandFailed(
-                f"line {line} escapes a quote with a backslash, so the backslashes on line "
-                f"{ambiguous_line} were misread. Import the file again with {_OPTIONS}"
-            )
-        if uses_backslashes:
-            self._warnings.note("escape", line, _GUESSED)
-        yield from self.read(
-            chain(taken, lines), line, "backslash" if uses_backslashes else "double"
-        )
-
-    def _shows_escape(self, text: str, cells: list[str]) -> bool:
-        """Return whether a record, which was read as standard CSV, has only one valid reading."""
-        if '\\"' not in text:
-            return '""' in text and '"' in "".join(cells)
-        cell = self._backslash_patterns()[1]
-        record = rf"{cell}(?:{re.escape(self._delimiter)}{cell})*+[\r\n]*"
-        return not (self._is_standard(text) and re.fullmatch(record, text, re.DOTALL))
+        # The csv module accepts quotes in unquoted cells, which would let most escaped quotes pass
+        # as text. This pattern is the standard's, except that it allows unquoted JSON.
+        delimiter = re.escape(self._delimiter)
+        cell = rf'(?> *+"(?:[^"]|"")*+"|[{{\[]++"[^{delimiter}]*+|[^"{delimiter}]*+)'
+        standard = re.compile(rf"{cell}(?:{delimiter}{cell})*+[\r\n]*")
+        try:
+            for line, cells in self._read(take(), first_line):
+                if "\\" in (text := "".join(taken)):
+                    if '\\"' in text and not standard.fullmatch(text):
+                        raise CommandFailed(f"line {line}: an unquoted cell contains a quote.")
+                    if self._may_have_escapes(text, cells):
+                        self._warnings.note("escape", line, _AMBIGUOUS)
+                taken.clear()
+                yield line, cells
+        except CommandFailed as error:
+            raise CommandFailed(f"{error} {_ESCAPED_QUOTE}") from None
 
     def _may_have_escapes(self, text: str, cells: list[str]) -> bool:
         r"""Return whether a record could be from a program that escapes with backslashes.
@@ -153,20 +124,3 @@ class CsvRecords:
         escaped = set(_SEQUENCE.findall(text)) - set("nrt")
         possible = set(f'\\"\r\n0{self._delimiter}') | ({"N"} if r"\N" in cells else set())
         return bool(escaped) and escaped <= possible
-
-    def _is_standard(self, text: str) -> bool:
-        delimiter = re.escape(self._delimiter)
-        cell = rf'(?:{self._opening_quote}(?:[^"]|"")*+"|[^"{delimiter}\r\n]*+)'
-        return re.fullmatch(rf"{cell}(?:{delimiter}{cell})*+[\r\n]*", text) is not None
-
-    def _begins_with_backslashes(self, text: str) -> bool:
-        """Return whether a text begins with a record that is valid with backslash escapes."""
-        # The text can end within the record or after it, because it was split by the other rules.
-        opened, cell = self._backslash_patterns()
-        record = rf"(?:{cell}{re.escape(self._delimiter)})*+(?:{cell}(?:[\r\n]|\Z)|{opened}\Z)"
-        return re.match(record, text, re.DOTALL) is not None
-
-    def _backslash_patterns(self) -> tuple[str, str]:
-        """Return the patterns of a quoted cell without its closing quote, and of any whole cell."""
-        opened = rf'{self._opening_quote}(?:[^"\\]|\\.)*+'
-        return opened, rf'(?:{opened}"|(?:[^"\\{re.escape(self._delimiter)}\r\n]|\\.)*+)'

@@ -97,13 +97,13 @@ class DataWarnings:
         self._by_kind: dict[str, DataWarning] = {}
         self._columns: dict[str, _ColumnStats] = {}
 
-    def note(self, kind: str, line: int, text: str, rows: int = 1) -> None:
-        """Count more rows with this kind of warning. Only the first row's message is kept."""
+    def note(self, kind: str, line: int, text: str) -> None:
+        """Count one more row with this kind of warning. Only the first row's message is kept."""
         warning = self._by_kind.get(kind)
         if warning is None:
-            self._by_kind[kind] = DataWarning(line, text, rows)
+            self._by_kind[kind] = DataWarning(line, text)
         else:
-            warning.rows += rows
+            warning.rows += 1
 
     def _omit(self, kind: str, line: int, text: str) -> None:
         self.omissions.setdefault(kind, DataWarning(line, text, 0)).rows += 1

@@ -5,7 +5,6 @@ import gzip
 import io
 import re
 import zlib
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
@@ -15,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import DecodeError, Raw
 from msgspec.json import Decoder
 
+from kvorum.base.text_encoding import encoding_of
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.importer.csv_records import CsvRecords, Escape, Records
 from kvorum.importer.data_warnings import DataWarnings
@@ -84,7 +84,7 @@ def lines_of(file: Any, encoding: str, line_max: int = LINE_MAX) -> Iterator[str
     """
     try:
         buffered = _decompressed(file)
-        chosen_encoding = encoding or _detect_encoding(buffered.peek(4)[:4])
+        chosen_encoding = encoding or encoding_of(buffered.peek(4)[:4])
         try:
             text = io.TextIOWrapper(buffered, chosen_encoding, "surrogateescape", newline="")
         except LookupError:
@@ -130,16 +130,6 @@ def _decompressed(file: Any) -> io.BufferedReader:
         if re.match(pattern, head, re.DOTALL):
             raise CommandFailed(f"the file is {name}")
     return buffered
-
-
-def _detect_encoding(head: bytes) -> str:
-    if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-        return "utf-16"
-    # A zero byte near the start of a text file indicates UTF-16, which encodes every ASCII
-    # character with a zero byte.
-    if head[1:2] == b"\0":
-        return "utf-16-le"
-    return "utf-16-be" if head[:1] == b"\0" else "utf-8-sig"
 
 
 class BadRow(NamedTuple):

@@ -26,6 +26,8 @@ import urllib.request  # noqa: F401
 import weakref
 from types import SimpleNamespace
 
+import psutil
+
 F_GETPATH, F_FULLFSYNC = 50, 51
 OPEN_MAX = 10_240
 
@@ -55,6 +57,7 @@ def remove_linux():
             refuse_proc(arguments[0])
 
     sysconfig.get_config_vars()
+    psutil.PROCFS_PATH = "//proc"  # psutil works on all systems, so it keeps its access.
     remove(os, "sched_getaffinity sched_setaffinity fdatasync posix_fadvise posix_fallocate")
     remove(os, "memfd_create eventfd pipe2 pidfd_open")
     remove(socket, "TCP_INFO TCP_CORK TCP_QUICKACK TCP_USER_TIMEOUT MSG_MORE")

@@ -71,9 +71,13 @@ def test_macos_raises_the_limit_on_open_files_without_a_hard_limit(calls, monkey
     assert calls == [(10_240, resource.RLIM_INFINITY)]
 
 
-def test_macos_cpu_time_is_parsed_from_ps(calls, monkeypatch):
-    monkeypatch.setattr(operating_system, "_output_of", lambda *_: "  2:03.50\n")
-    assert operating_system.busy_seconds(1) == 123.5
+def test_open_file_is_recognized_under_another_path(tmp_path):
+    (tmp_path / "link").symlink_to(tmp_path)
+    with (tmp_path / "file").open("w"):
+        assert operating_system.has_file_open(os.getpid(), tmp_path / "link/file")
+        for absent in (-1, 0, 2**22 + 1, 2**70):
+            assert not operating_system.has_file_open(absent, tmp_path / "file")
+    assert not operating_system.has_file_open(os.getpid(), tmp_path / "file")
 
 
 def test_shared_locks_conflict_only_with_exclusive_locks(tmp_path):

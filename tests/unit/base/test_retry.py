@@ -4,6 +4,7 @@ import os
 import time
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -79,6 +80,8 @@ def test_waiting_for_a_cpu_counts_as_progress(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(operating_system, "PROC", str(tmp_path))
+    times = SimpleNamespace(user=0.05, system=0.05)
+    monkeypatch.setattr("psutil.Process", lambda pid: SimpleNamespace(cpu_times=lambda: times))
     for thread, schedstat in (("7", "100000000 600000000 3\n"), ("8", "0 400000000 1\n")):
         folder = tmp_path / "7" / "task" / thread
         folder.mkdir(parents=True)

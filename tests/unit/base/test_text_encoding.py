@@ -7,7 +7,7 @@ from kvorum.base.text_encoding import as_utf8, bare
 TEXT = '{"name": "Zoë 🛒"}'
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
 def test_text_with_or_without_byte_order_mark_is_converted_to_utf_8(encoding: str) -> None:
     assert as_utf8(TEXT.encode(encoding)) == TEXT.encode()
 

@@ -73,6 +73,7 @@ def test_version_output_shows_the_release_and_the_build_type() -> None:
 
 SLOW_IMPORTS = {
     "asyncio", "kvorum.client.async_client", "kvorum.server", "kvorum.simulator", "kvorum.storage",
+    "boto3", "psutil",
     "lmdb", "prometheus_client", "rich", "rocksdict", "ssl", "structlog", "uvloop", "xxhash",
 }  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""Both ways of escaping quotes in CSV are read correctly, and told apart."""
+"""Both ways of escaping quotes in CSV are read correctly, and never guessed."""
 
 import csv
 import io
@@ -30,6 +30,15 @@ def read(text, escape=None, warnings=None):
     return [cells for _, cells in reader.read(io.StringIO(text, newline=""), 1, escape)]
 
 
+def read_with_report(text):
+    """Return the cells that are read without --escape, and the warnings or the error."""
+    warnings = DataWarnings()
+    try:
+        return read(text, None, warnings), " ".join(each.text for each in warnings.all())
+    except CommandFailed as error:
+        return None, str(error)
+
+
 @given(tables('a,"\\\n'), QUOTINGS)
 def test_standard_csv_is_never_mistaken_for_backslash_escapes(rows, quoting):
     assert read(written(rows, quoting=quoting)) == rows
@@ -44,9 +53,18 @@ def test_backslash_escapes_are_read_on_request(rows, quoting):
 @pytest.mark.parametrize(
     "cell", ['say "hi"', '5"', '"', 'a, "b"', '{"a":1,"b":"c"}', 'a",b', 'a\n"b"', '"a"\nb']
 )
-def test_backslash_escapes_are_detected(cell, quoting):
+def test_escaped_quote_is_refused_with_the_option_that_reads_it(cell, quoting):
     rows = [["1", "plain", ""], ["2", cell, "x"], ["3", "y", cell]]
-    assert read(written(rows, quoting=quoting, **LIKE_CQLSH)) == rows
+    text = written(rows, quoting=quoting, **LIKE_CQLSH)
+    with pytest.raises(CommandFailed, match=r"line 2: .*--escape backslash"):
+        read(text)
+    assert read(text, "backslash") == rows
+
+
+@given(tables('an,"\\\n'), QUOTINGS)
+def test_cqlsh_files_are_never_changed_without_naming_the_option(rows, quoting):
+    cells, report = read_with_report(written(rows, quoting=quoting, **LIKE_CQLSH))
+    assert cells == rows or "--escape backslash" in report
 
 
 def test_unquoted_json_keeps_its_backslashes():
@@ -55,8 +73,8 @@ def test_unquoted_json_keeps_its_backslashes():
 
 def test_other_backslashes_are_kept_with_a_warning():
     warnings = DataWarnings()
-    assert read('1,\\"a\\"\n2,b\\nc\n', None, warnings) == [["1", '"a"'], ["2", r"b\nc"]]
-    assert [warning.line for warning in warnings.all()] == [1, 2]
+    assert read('1,\\"a\\"\n2,b\\nc\n', "backslash", warnings) == [["1", '"a"'], ["2", r"b\nc"]]
+    assert [warning.line for warning in warnings.all()] == [2]
 
 
 def written_by_mysql(rows, is_enclosed):
@@ -93,18 +111,11 @@ def test_mysql_sequences_are_read_in_unquoted_cells():
 @example([("key", "C:\\dir\\file", "")])
 @example([("key", "C:\\", ""), ("key", None, "")])
 def test_mysql_files_are_never_changed_without_naming_the_option(rows):
-    warnings = DataWarnings()
-    try:
-        cells = read(written_by_mysql(rows, True), None, warnings)
-        report = " ".join(warning.text for warning in warnings.all())
-    except CommandFailed as error:
-        cells, report = None, str(error)
+    cells, report = read_with_report(written_by_mysql(rows, True))
     assert cells == [[cell or "" for cell in row] for row in rows] or "--escape mysql" in report
 
 
-@pytest.mark.parametrize(
-    "cells", [[r"C:\dir\New"], [r"\\server\share"], ["C:\\dir\\"], [r"a\\b", 'say "hi"']]
-)
+@pytest.mark.parametrize("cells", [[r"C:\dir\New"], [r"\\server\share"], ["C:\\dir\\"]])
 @pytest.mark.parametrize("quoting", [csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
 def test_backslashes_that_cannot_be_escapes_cause_no_warning(cells, quoting):
     rows, warnings = [["1", cell] for cell in cells], DataWarnings()
@@ -112,5 +123,5 @@ def test_backslashes_that_cannot_be_escapes_cause_no_warning(cells, quoting):
 
 
 def test_import_stops_if_earlier_rows_were_read_by_the_wrong_rule():
-    with pytest.raises(CommandFailed, match=r"line 3 .* line 1 .*--escape backslash"):
+    with pytest.raises(CommandFailed, match=r"line 3: .*again .*--escape backslash"):
         read(written([["1", "a\\b"], ["2", ""], ["3", '"']], **LIKE_CQLSH))

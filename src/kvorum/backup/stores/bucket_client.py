@@ -61,6 +61,7 @@ class BucketClient:
                 prefix=url.prefix or None,
                 config={name: value for name, value in provider.config.items() if value},
                 client_options=options,
+                credential_provider=provider.credentials,
                 # obstore retries only briefly, so that one failed page does not restart a listing.
                 # It cannot be interrupted, and never repeats a conditional write that timed out.
                 retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=2)},

@@ -65,6 +65,8 @@ def convert(error: Exception, url: str, provider: Provider) -> OSError:
         return OSError(errno.ENOSPC, f"the bucket is full ({response})", url)
     if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN) or code in BAD_CREDENTIALS:
         return _denial(f"{server} denied access ({response})", code, url, provider)
+    if isinstance(error, exceptions.UnauthenticatedError) and not status:
+        return _denial("the credentials could not be renewed", code, url, provider)
     if status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE:
         return BucketRefused(errno.ERANGE, "the range is beyond the end of the file", url)
     if status == HTTPStatus.NOT_IMPLEMENTED or isinstance(error, NotImplementedError):

@@ -5,18 +5,14 @@ own tools that obstore does not know. It also checks that there are credentials 
 obstore would otherwise ask the machine's metadata service, which outside a cloud only times out.
 """
 
-import configparser
 import os
 import re
-import shlex
-import subprocess
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
-
-import msgspec
 
 from kvorum.base.bounded_input import read_file
 from kvorum.base.variables import variable
@@ -27,11 +23,11 @@ BUCKET_URL: Final = re.compile(r"([A-Za-z0-9]+)://([A-Za-z0-9][A-Za-z0-9._-]*)(/
 ENDPOINT: Final = re.compile(
     r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?(/[\w./-]*)?", re.ASCII
 )
-PROCESS_TIMEOUT_SECONDS: Final = 60
 PARTS_OF_HOST: Final = ("region", "account_name")
 
 
-class Provider(NamedTuple):
+@dataclass(frozen=True, repr=False)  # The settings contain secrets.
+class Provider:
     """How to connect to one provider."""
 
     store_class: str  # The name of a class in ``obstore.store``.
@@ -40,6 +36,8 @@ class Provider(NamedTuple):
     has_credentials: bool
     variables: str  # The most common variables for credentials, for use in messages.
     authorities: bytes = b""  # Further certificate authorities to trust, in PEM format.
+    # A function that obstore calls for the current keys. They replace those in ``config``.
+    credentials: Callable[[], object] | None = field(default=None, compare=False)
 
 
 class BucketUrl(NamedTuple):
@@ -108,60 +106,29 @@ def _has_all(*names: str) -> bool:
 
 
 def _amazon() -> Provider:
-    profile = _aws_profile()
-    has_role = (
-        _has_all("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN")
-        or _has_all("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-        or _has_all("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
-    )
+    from kvorum.backup.stores.aws_credentials import read_aws_settings
+
+    may_ask_instance = bool(variable(CREDENTIALS_VARIABLE))
+    settings, credentials = read_aws_settings(may_ask_instance)
+    if credentials is None and may_ask_instance:
+        raise CommandFailed(
+            f"{CREDENTIALS_VARIABLE}=instance: the metadata service returned no AWS credentials. "
+            "Check that this machine has an IAM role, and can reach the service"
+        )
     names = ("access_key_id", "secret_access_key", "session_token")
-    config = {name: variable(f"AWS_{name.upper()}") for name in names}
-    if not any(config.values()) and not has_role:
-        if profile.keys() & {"role_arn", "sso_session", "sso_start_url"}:
-            raise SettingsInvalid(
-                "kvorum can only use an AWS profile that has access keys or a credential_process. "
-                "Add and select another profile with the line: credential_process = aws configure "
-                f"export-credentials --profile {variable('AWS_PROFILE') or 'default'}"
-            )
-        config = {name: profile.get(f"aws_{name}", "") for name in names}
-        if not any(config.values()) and (command := profile.get("credential_process")):
-            config = _run_credential_process(command)
-    has_keys = bool(config["access_key_id"] and config["secret_access_key"])
     endpoint = variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
-    config |= {
-        "endpoint": endpoint or profile.get("endpoint_url", ""),
-        "region": variable("AWS_REGION", "AWS_DEFAULT_REGION") or profile.get("region", ""),
+    config = {name: settings.get(name, "") for name in names} | {
+        "endpoint": endpoint or settings.get("endpoint_url", ""),
+        "region": variable("AWS_REGION", "AWS_DEFAULT_REGION") or settings.get("region", ""),
         "disable_bulk_delete": "true",  # Not every compatible server has that operation.
     }
     variables = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
-    bundle = variable("AWS_CA_BUNDLE") or profile.get("ca_bundle")
+    bundle = variable("AWS_CA_BUNDLE") or settings.get("ca_bundle")
     authorities = _read_authorities(bundle) if bundle else b""
+    has_keys = credentials is not None
     return Provider(
-        "S3Store", config, config["endpoint"], has_keys or has_role, variables, authorities
+        "S3Store", config, config["endpoint"], has_keys, variables, authorities, credentials
     )
-
-
-class _ProcessCredentials(msgspec.Struct, rename="pascal"):
-    access_key_id: str
-    secret_access_key: str
-    session_token: str | None = None
-
-
-def _run_credential_process(command: str) -> dict[str, str]:
-    """Get keys from the command in a profile. Errors do not quote its arguments or its output."""
-    try:
-        output = subprocess.check_output(
-            command if os.name == "nt" else shlex.split(command),
-            stdin=subprocess.DEVNULL,
-            timeout=PROCESS_TIMEOUT_SECONDS,
-        )
-        keys = msgspec.json.decode(output, type=_ProcessCredentials)
-    except (OSError, ValueError, subprocess.SubprocessError, msgspec.DecodeError) as error:
-        raise CommandFailed(
-            f"the credential_process of the AWS profile returned no keys ({type(error).__name__}). "
-            "Run that command yourself to see the cause"
-        ) from None
-    return {name: value or "" for name, value in msgspec.structs.asdict(keys).items()}
 
 
 def _read_authorities(file: str) -> bytes:
@@ -172,29 +139,6 @@ def _read_authorities(file: str) -> bytes:
     if b"-----BEGIN CERTIFICATE-----" not in contents:
         raise SettingsInvalid(f"AWS_CA_BUNDLE: {file}: this file has no certificate in PEM format")
     return contents
-
-
-def _aws_profile() -> dict[str, str]:
-    """Return the settings of the selected profile in the files of the AWS command line."""
-    name = variable("AWS_PROFILE") or "default"
-    settings: dict[str, str] = {}
-    config_file = variable("AWS_CONFIG_FILE") or "~/.aws/config"
-    credentials_file = variable("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials"
-    for file in (config_file, credentials_file):
-        parser = configparser.RawConfigParser(strict=False)
-        try:
-            parser.read(os.path.expanduser(file), "utf-8")
-        except (configparser.Error, UnicodeDecodeError):
-            # The parser's message would quote a line, which may have a secret.
-            raise SettingsInvalid(f"{file}: this is not a valid AWS configuration file") from None
-        for section in (f"profile {name}", name):
-            if parser.has_section(section):
-                settings |= parser[section]
-    if not settings and name != "default":
-        raise SettingsInvalid(
-            f"AWS_PROFILE: there is no profile {name!r} in {config_file} or {credentials_file}"
-        )
-    return settings
 
 
 def _google() -> Provider:
@@ -220,8 +164,8 @@ def _azure() -> Provider:
         host = f"{fields['AccountName']}.blob.{fields['EndpointSuffix']}"
         fields.setdefault("BlobEndpoint", f"https://{host}")
 
-    def setting(field: str, *names: str) -> str:
-        return variable(*(f"AZURE_STORAGE_{name}" for name in names)) or fields.get(field, "")
+    def setting(part: str, *names: str) -> str:
+        return variable(*(f"AZURE_STORAGE_{name}" for name in names)) or fields.get(part, "")
 
     config = {
         "account_name": setting("AccountName", "ACCOUNT_NAME", "ACCOUNT"),

@@ -63,11 +63,12 @@ def _open_path(path: Path) -> tuple[BackupPath, str]:
 def _open_url(text: str) -> tuple[BackupPath, str]:
     """Return the location, and the name of the manifest if the URL names a single backup."""
     url = parse_url(text)
-    if find_spec("obstore") is None:
-        raise SettingsInvalid(
-            f"{url.of()}: the URL of a bucket needs the package obstore. Install kvorum with the "
-            "extra [bucket], or run: pip install obstore"
-        )
+    for package in ("obstore", "boto3") if url.scheme == "s3" else ("obstore",):
+        if find_spec(package) is None:
+            raise SettingsInvalid(
+                f"{url.of()}: the URL of a bucket needs the package {package}. Install kvorum "
+                f"with the extra [bucket], or run: pip install {package}"
+            )
     from kvorum.backup.stores.bucket import BucketStore
 
     prefix, _, name = url.prefix.rpartition("/")

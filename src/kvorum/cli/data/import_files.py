@@ -51,7 +51,7 @@ QuoteEscape = Annotated[
     Escape | None,
     "--escape",
     'How CSV cells contain a quote: as "" (double) or as \\" (backslash). With mysql, a cell \\N '
-    "is also empty. By default, this is detected from the first cell with a quote.",
+    "is also empty. The default is double, with a check for backslashes that may be escapes.",
 ]
 
 

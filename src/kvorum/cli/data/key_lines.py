@@ -20,7 +20,7 @@ from kvorum.api.openapi_schemas import Bytes
 from kvorum.base.bounded_input import CONFIGURATION_BYTES_MAX, read_stream
 from kvorum.base.file_errors import using
 from kvorum.base.terminal_text import unescaped_bytes
-from kvorum.base.text_encoding import UTF16_MARKS, as_utf8
+from kvorum.base.text_encoding import MARKED_WIDE_ENCODINGS, as_utf8, encoding_of
 from kvorum.cli.framework.common_options import RecordName
 from kvorum.client.arguments import KEY_BYTES_MAX
 from kvorum.errors import SettingsInvalid
@@ -59,7 +59,7 @@ def _lines(stream: IO[bytes]) -> Iterator[bytes]:
     first = stream.readline(LINE_BYTES_MAX + 1)
     if not first:  # At a terminal, another read would wait for more input.
         return
-    if first.startswith(UTF16_MARKS):  # Windows PowerShell writes such files.
+    if encoding_of(first) in MARKED_WIDE_ENCODINGS:  # Windows PowerShell writes such files.
         try:
             stream = io.BytesIO(as_utf8(first + read_stream(stream, CONFIGURATION_BYTES_MAX)))
         except UnicodeDecodeError:

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
 from kvorum.base.bounded_input import read_file
 from kvorum.base.file_errors import using
-from kvorum.base.text_encoding import as_utf8
+from kvorum.base.text_encoding import MARKED_ENCODINGS, as_utf8, encoding_of
 from kvorum.cli.data.trigger_process import (
     flush_each_line,
     lambda_runtime,
@@ -231,8 +231,8 @@ def _webhook(options: TargetOptions) -> Callable[[Source], Target]:
     keys = signing_keys(secret)
     # A receiver has the secret without the file's byte order mark, unless it reads the same file.
     with suppress(UnicodeDecodeError):
-        if (text := as_utf8(secret)) != secret:
-            keys = signing_keys(text) + keys
+        if encoding_of(secret) in MARKED_ENCODINGS:
+            keys = signing_keys(as_utf8(secret)) + keys
     return lambda source: WebhookTarget(url, keys, source, options.timeout)
 
 

@@ -99,28 +99,21 @@ def _reject_misspelled_variables(environment: Mapping[str, str]) -> None:
             )
 
 
-def _read_text(file: Path) -> bytes:
-    """Return a text file as UTF-8. Raises ``SettingsInvalid`` if it cannot be read or decoded."""
+def _read_text(file: Path) -> str:
+    """Return the text of a file. Raises ``SettingsInvalid`` if it cannot be read or decoded."""
     try:
         with using(file):
-            text = as_utf8(read_file(file))
-        if b"\0" in text:
-            raise SettingsInvalid(
-                f"{file}: contains zero bytes, so it may be UTF-16 without a byte-order mark; "
-                "save the file as UTF-8"
-            )
-        text.decode()
+            return as_utf8(read_file(file)).decode()
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
         raise SettingsInvalid(f"{file}: line {line} is not UTF-8; save the file as UTF-8") from None
-    return text
 
 
 def _read_toml(file: Path) -> dict[str, Any]:
     import tomllib  # Imported here because most commands do not read a settings file.
 
     try:
-        return tomllib.loads(_read_text(file).decode())
+        return tomllib.loads(_read_text(file))
     except tomllib.TOMLDecodeError as error:
         raise SettingsInvalid(f"{file}: invalid TOML: {error}") from None
 
@@ -168,7 +161,7 @@ def write_new(file: Path | str, data: bytes, exists: str = "", force: bool = Fal
 def read_topology(file: Path) -> Topology:
     """Read a topology file. Raises ``SettingsInvalid`` with the file name and the cause."""
     try:
-        return decode_topology(_read_text(file))
+        return decode_topology(_read_text(file).encode())
     except TopologyInvalid as error:
         raise SettingsInvalid(f"{file}: {error}") from None
 

@@ -59,7 +59,7 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
     # The text before the @ might be a secret key, so the error message must not quote it.
     if "@" in text:
         text = "..." + text[text.rindex("@") :]
-        if not is_url:
+        if not is_url or scheme[1:] == "kvorum":  # A bracket or quote precedes the URL.
             raise BadRequest(
                 f"address {text!r}: a URL with credentials must begin with kvorum://; {COPY_ADVICE}"
             )

@@ -3,8 +3,8 @@
 A connection URL, ``kvorum://USER:KEY@HOST:PORT,HOST:PORT/?ca=...``, contains all of these. With
 plain addresses, the CA can come from a file: ``ca.pem``, or the cluster's ``cluster.pem``.
 
-Users copy these long texts from terminals, emails and secret stores. The parsers ignore the quotes
-and line breaks that copying adds. If a part is missing, the error suggests an incomplete copy.
+Users copy these long texts from terminals, emails and secret stores. A text that lost a part or was
+reformatted on the way is not repaired, and the error suggests an incomplete copy.
 """
 
 import re
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.base.bounded_input import read_file
 from kvorum.base.overrides import override
-from kvorum.base.text_encoding import as_utf8, from_base64url, to_base64url
+from kvorum.base.text_encoding import bare, encoding_of, from_base64url, to_base64url
 from kvorum.client.net.addresses import COPY_ADVICE, Address, parse_addresses
 from kvorum.errors import BadRequest, SettingsInvalid
 
@@ -34,13 +34,11 @@ NODE: Final = "KVORUM NODE CERTIFICATE"
 KEY_LENGTH: Final = 27  # The length of a user's key, in characters.
 USERS_KEY_BYTES: Final = 32
 CA_NAME: Final = "kvorum cluster "  # The subject of a cluster's own CA is this prefix and a number.
-# Matches a PEM block, even if its END line is incomplete or missing.
+# Matches a complete PEM block. Only an encrypted key has headers.
 _BLOCK: Final = re.compile(
-    r"-+BEGIN ([A-Z0-9 ]+)-+((?:[^-]+|-(?!-))*)(?:-+(?!-*BEGIN)[A-Z0-9 ]*-*)?"
+    r"-----BEGIN ([A-Z0-9 ]+)-----\n(?:[\w-]+: .*\n)*[A-Za-z0-9+/=\n]*-----END \1-----"
 )
 _PART_OF_LINE: Final = re.compile("--[A-Z]|[A-Z]--")  # Matches a fragment of a BEGIN or END line.
-_WRAPPED: Final = re.compile(r"\s*[\r\n]\s*")
-_AROUND: Final = " \t\r\n\"'`<>"
 
 
 class ConnectionConfig(NamedTuple):
@@ -71,11 +69,7 @@ class ConnectionConfig(NamedTuple):
 
 def is_connection_url(text: str) -> bool:
     """Return whether a text is a ``kvorum://`` connection URL."""
-    return _unwrapped(text).startswith(SCHEME)
-
-
-def _unwrapped(text: str) -> str:
-    return _WRAPPED.sub("", text.strip(_AROUND))
+    return bare(text).startswith(SCHEME)
 
 
 def read_connection_config(
@@ -90,7 +84,7 @@ def read_connection_config(
             )
         given = given[0]
     if isinstance(given, str) and is_connection_url(given):
-        return _read_url(_unwrapped(given).removeprefix(SCHEME))
+        return _read_url(bare(given).removeprefix(SCHEME))
     addresses = parse_addresses(given)
     if not secure_file:
         return ConnectionConfig(addresses)
@@ -158,48 +152,25 @@ def _read_pem(file: str) -> str:
 
 
 def read_pem(file: str) -> str:
-    """Return the blocks of a PEM file, with any formatting damage from copying repaired.
-
-    Raises ``SettingsInvalid`` if a block is incomplete.
-    """
+    """Return the blocks of a PEM file. Raises ``SettingsInvalid`` if one of them is damaged."""
     data = read_file(file)
     try:
-        # Secret stores and JSON escape line breaks as a backslash and a letter.
-        text = as_utf8(data).decode("ascii", "replace").replace("\\r", "").replace("\\n", "\n")
-        blocks = [_normalize_block(block) for block in _BLOCK.finditer(text)]
+        # A remark between the blocks can be in any code page.
+        lines = data.decode(encoding_of(data), "replace").splitlines()
+        text = "\n".join(map(str.strip, lines))
         if _PART_OF_LINE.search(_BLOCK.sub("", text)):
-            raise ValueError("the file contains a fragment of a PEM block")
-    except ValueError:
-        raise SettingsInvalid(f"{file} is truncated or damaged: {COPY_ADVICE}") from None
-    return "".join(blocks)
-
-
-def _normalize_block(block: re.Match[str]) -> str:
-    """Return a PEM block in its standard format. Raises ``ValueError`` if it is incomplete."""
-    label, text = block.groups()
-    if ":" in text:
-        return block[0] + "\n"  # An encrypted block has headers, and is left unchanged.
-    digits = re.sub(r"[^A-Za-z0-9+/]", "", text)
-    data = a2b_base64(digits + "=" * (-len(digits) % 4))
-    if label != USERS_KEY:
-        data = _first_der(data)
-    elif len(data) != USERS_KEY_BYTES:
-        raise ValueError("the secret for users' access keys is truncated")
-    return pem_of(data, label)
-
-
-def _first_der(data: bytes) -> bytes:
-    """Return the first DER value in ``data``. Raises ``ValueError`` if it is truncated.
-
-    The second byte is the value's length. If its high bit is set, it instead gives the number of
-    length bytes that follow.
-    """
-    if len(data) > 1:
-        more = data[1] & 0x7F if data[1] & 0x80 else 0
-        size = 2 + more + (int.from_bytes(data[2 : 2 + more], "big") if more else data[1])
-        if len(data) >= size:
-            return data[:size]
-    raise ValueError("a certificate or key (a DER value) is truncated")
+            raise ValueError("a BEGIN or END line belongs to no complete block")
+        blocks = list(_BLOCK.finditer(text))
+        for block in blocks:
+            if ":" not in block[0]:
+                [content] = blocks_in(block[0], block[1])
+                if block[1] == USERS_KEY and len(content) != USERS_KEY_BYTES:
+                    raise ValueError("the secret for users' access keys is incomplete")
+    except ValueError as error:
+        raise SettingsInvalid(
+            f"{file} is truncated or damaged ({error}): {COPY_ADVICE}, with its line breaks"
+        ) from None
+    return "".join(f"{block[0]}\n" for block in blocks)
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:
@@ -223,23 +194,25 @@ def format_connection_url(addresses: str, ca: bytes, user: str = "", key: str = 
 
 def _read_url(text: str) -> ConnectionConfig:
     # Errors must not quote the URL, because it contains the key.
+    if re.search(r"(?<![,\s])\s++(?!,)", text):  # Spaces may surround the commas between nodes.
+        raise BadRequest(
+            f"the connection URL contains a space or line break: {COPY_ADVICE}, as one line"
+        )
     nodes, _, rest = text.partition("/")
     credentials, at, nodes = nodes.rpartition("@")
-    user, _, key = "".join(credentials.split()).partition(":")
+    user, _, key = credentials.partition(":")
     if at and not (user and key):
         raise BadRequest(f"a {SCHEME} URL must have NAME:KEY before the @: {COPY_ADVICE}")
     if at and len(key) < KEY_LENGTH:
         raise BadRequest(f"the access key in the connection URL is truncated: {COPY_ADVICE}")
-    name, _, ca = "".join(rest.split()).removeprefix("?").partition("=")
+    name, _, ca = rest.removeprefix("?").partition("=")
     if rest and not (name == "ca" and ca):
         raise BadRequest(
             f"a {SCHEME} URL must end after its node addresses, or with a CA certificate in the "
             f"form '/?ca=...': {COPY_ADVICE}"
         )
     try:
-        left = der = from_base64url(ca.encode())
-        while left:
-            left = left[len(_first_der(left)) :]
+        der = from_base64url(ca.encode())
     except ValueError:
         raise BadRequest(
             f"the CA certificate in the connection URL is damaged: {COPY_ADVICE}"

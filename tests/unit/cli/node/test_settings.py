@@ -39,7 +39,6 @@ def test_environment_overrides_settings_file(tmp_path: Path) -> None:
         (b"request_timeout = 5", {}, "node.toml: request_timeout: there is no such setting"),
         (b"request_timeout_ms", {}, "node.toml: invalid TOML"),
         ("\n# Zoë".encode("latin-1"), {}, "line 2 .*save .*UTF-8"),
-        ("# Zoë".encode("utf-16-le"), {}, "zero bytes.*UTF-16.*save .*UTF-8"),
         (b"", {"KVORUM_REQUEST_TIMEOUT": "5"}, "did you mean KVORUM_REQUEST_TIMEOUT_MS"),
         (b"", {"KVORUM_CLIENT_MAX": "5"}, "KVORUM_CLIENT_MAX: "),
         (b"", {"KVORUM_CLIENTS_MAX": "much"}, "CLIENTS_MAX: expected an integer, got 'much'"),
@@ -61,7 +60,7 @@ def test_quotes_and_whitespace_in_variables_are_ignored(given: str) -> None:
     assert read_config(None, {"KVORUM_REQUEST_TIMEOUT_MS": given}).request_timeout_ms == 2000
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
 def test_files_with_byte_order_mark_and_crlf_are_accepted(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "node.toml"
     file.write_bytes("# Zoë\r\nclients_max = 7\r\n".encode(encoding))

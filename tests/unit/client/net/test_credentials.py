@@ -7,6 +7,7 @@ import pytest
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import (
     ConnectionConfig,
+    blocks_in,
     format_connection_url,
     pem_of,
     read_connection_config,
@@ -76,13 +77,17 @@ def test_error_for_an_invalid_url_does_not_reveal_the_secret(
 def parse_or_error(given: str, file: Path | None = None) -> ConnectionConfig | str:
     """Return the parsed connection settings, or the error message if parsing fails."""
     try:
-        return read_connection_config(given, str(file or ""))
+        config = read_connection_config(given, str(file or ""))
+        if config.ca:
+            config.trust()
+        return config
     except KvorumError as refused:
         return str(refused)
 
 
 def test_error_for_a_truncated_url_says_that_it_was_copied_incompletely() -> None:
-    url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
+    [ca] = blocks_in(new_cluster().encode().decode())
+    url = format_connection_url("a:1,b:2", ca, "shop.1", KEY)
     for length in range(url.index(KEY), len(url)):
         read = parse_or_error(url[:length])
         if isinstance(read, str):
@@ -93,32 +98,49 @@ def test_error_for_a_truncated_url_says_that_it_was_copied_incompletely() -> Non
             assert length <= url.index("?")
 
 
-def test_url_is_parsed_despite_line_wrapping_and_quotes() -> None:
+def test_wrapped_url_is_refused_without_revealing_its_key() -> None:
     url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
     for text in (
         "\r\n".join(url[start : start + 60] for start in range(0, len(url), 60)),
         "\n  ".join(url[start : start + 7] for start in range(0, len(url), 7)),
-        f"<{url}>\n",
-        f'"{url}',
         url.replace("?ca=MII", "?ca=MII "),
     ):
-        assert read_connection_config(text) == read_connection_config(url)
+        with pytest.raises(BadRequest, match="copied completely") as refused:
+            read_connection_config(text)
+        assert KEY[:4] not in str(refused.value)
+    for text in (f"<{url}>\n", f'"{url}'):
+        with pytest.raises(BadRequest, match="must begin with kvorum://") as refused:
+            read_connection_config(text)
+        assert KEY[:4] not in str(refused.value)
+    assert read_connection_config(url.replace(",", " , ")) == read_connection_config(url)
 
 
 def test_ca_file_is_parsed_despite_changed_whitespace_and_encoding(tmp_path: Path) -> None:
     file, text = tmp_path / "ca.pem", pem_of(CA) + pem_of(CA[:-1] + b"x")
     for copied in (
         text.replace("\n", "\r\n").encode(),
-        text.replace("\n", "\\n").encode(),
-        text.replace("\n", " ").encode(),
+        text.encode("utf-8-sig"),
+        f"Zürich\n{text}".encode("cp1252"),
         text.replace("\n", "\n    ").encode("utf-16"),
         f'"{text}"'.encode(),
-        text[:-2].encode(),
-        text[: text.rindex("-----END")].rstrip("=\n").encode(),
-        text[1:].encode(),
     ):
         file.write_bytes(copied)
         assert read_connection_config("a:1", str(file)).ca == CA + CA[:-1] + b"x"
+
+
+def test_reformatted_pem_file_is_refused(tmp_path: Path) -> None:
+    file, text = tmp_path / "ca.pem", pem_of(CA) + pem_of(CA[:-1] + b"x")
+    for copied in (
+        text.replace("\n", "\\n"),
+        text.replace("\n", " "),
+        text[:-2],
+        text[: text.rindex("-----END")],
+        text[1:],
+        text + pem_of(b"too short", "KVORUM USERS KEY"),
+    ):
+        file.write_text(copied)
+        with pytest.raises(SettingsInvalid, match=r"ca\.pem .*copied completely"):
+            read_connection_config("a:1", str(file))
 
 
 @pytest.mark.long
