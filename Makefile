@@ -90,7 +90,7 @@ aged-store: setup
 		PYTHONPATH=$$build $(BIN)/python -m tests.support.aged_store --seed $(FROM)
 
 bench: setup
-	@$(BIN)/python -m benchmarks
+	@$(BIN)/python -m benchmarks sweep --compiled
 
 docs: setup
 	@scripts/setup .venv dev,docs

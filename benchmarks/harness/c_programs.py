@@ -1,16 +1,16 @@
-"""Compile the C programs in ``limit/`` on demand."""
+"""Compile the C programs in ``load_generators/`` on demand."""
 
 import subprocess
 from pathlib import Path
 from typing import Final
 
-SOURCES: Final = Path(__file__).parents[1] / "limit"
+SOURCES: Final = Path(__file__).parents[1] / "load_generators"
 BUILT: Final = SOURCES / "build"
 FLAGS: Final = ("-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror")
 
 
 def program(name: str) -> Path:
-    """Return the path of the program built from ``limit/NAME.c``, recompiling it if it is stale."""
+    """Return the path of the program built from ``NAME.c``, recompiling it if it is stale."""
     source = SOURCES / f"{name}.c"
     built = BUILT / name
     newest = max(file.stat().st_mtime for file in (source, *SOURCES.glob("*.h")))

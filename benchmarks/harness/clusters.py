@@ -1,6 +1,6 @@
-"""Start local clusters for the benchmarks, with kvorum nodes or with the C baseline nodes.
+"""Start local clusters for the benchmarks.
 
-A kvorum cluster counts as ready when each node has replicated a put to all of the key's replicas,
+A cluster counts as ready when each node has replicated a put to all of the key's replicas,
 so that connection setup is not part of a measurement.
 """
 
@@ -16,7 +16,6 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Final, NamedTuple
 
-from benchmarks.harness.c_programs import program
 from benchmarks.harness.stalls import showing_stalls
 from kvorum.base.retry import ProgressTimeout, work_done
 from kvorum.local.child_processes import free_ports
@@ -24,9 +23,9 @@ from kvorum.model.cluster.topology import DEFAULT_N, ENTROPY_BYTES, Member, Topo
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.client_frames import DEFAULT, put_frame
-from kvorum.wire.codec import encode
+from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import PUT_OK, REFUSED, UNKNOWN, WELCOME, FrameReader
-from kvorum.wire.messages import ROLE_CLIENT, Hello, StoreStart, Welcome
+from kvorum.wire.messages import ROLE_CLIENT, Hello, Welcome
 
 NODES: Final = 3
 NAMES: Final = ascii_lowercase  # one letter per node
@@ -69,58 +68,12 @@ def pinned(core: int | None) -> Iterator[None]:
         os.sched_setaffinity(0, before)
 
 
-@contextmanager
-def limit_cluster(core: int) -> Iterator[Cluster]:
-    """Run three nodes of the C baseline. They exit when their standard input is closed."""
-    node = program("node")
-    with pinned(core):
-        processes = [
-            subprocess.Popen(
-                [node, str(member), _limit_welcome(member).hex()],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                text=True,
-            )
-            for member in range(1, NODES + 1)
-        ]
-    try:
-        ports = [int(_line(process).split()[1]) for process in processes]
-        for index, process in enumerate(processes):
-            others = [f"{i + 1} {port}" for i, port in enumerate(ports) if i != index]
-            assert process.stdin is not None
-            print(*others, file=process.stdin, flush=True)
-        for process in processes:
-            if _line(process) != "ready\n":
-                raise ClusterFailed("a node of the C baseline did not become ready")
-        yield Cluster(ports, [process.pid for process in processes])
-    finally:
-        for process in processes:
-            _stop(process)
-
-
-def _limit_welcome(member: int) -> bytes:
-    """Return the Welcome frame that a C baseline node sends in response to every Hello."""
-    start = StoreStart(store_id=bytes(8), start_count=1, nonce=bytes(8))
-    return encode(Welcome(1, bytes(8), member, f"limit{member}", start, wall=0, volatile=True))
-
-
-def _line(process: subprocess.Popen[str]) -> str:
-    assert process.stdout is not None
-    return process.stdout.readline()
-
-
-def _stop(process: subprocess.Popen[str]) -> None:
-    if process.stdin is not None:
-        process.stdin.close()
-    else:
-        process.send_signal(signal.SIGTERM)
+def _wait_for_exit(process: subprocess.Popen[str]) -> None:
     try:
         process.wait(STOP_TIMEOUT_SECONDS)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
-    if process.stdout is not None:
-        process.stdout.close()
 
 
 def _node_options(names: Sequence[str], ports: Sequence[int], regions: Sequence[str]) -> list[str]:
@@ -202,7 +155,7 @@ def kvorum_cluster(
         for process in processes:
             process.send_signal(signal.SIGTERM)
         for process in processes:
-            _stop(process)
+            _wait_for_exit(process)
 
 
 def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NODES) -> None:
@@ -219,6 +172,15 @@ def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NOD
             return
         time.sleep(0.05)
     raise ClusterFailed(f"the node on port {port} did not become ready: {problem}")
+
+
+def clock_offset_us(port: int) -> int:
+    """Return how far the clock by which a node dates puts is ahead of ``time.monotonic``."""
+    with socket.create_connection(("127.0.0.1", port), START_TIMEOUT_SECONDS) as connection:
+        reply = decode_reply(_request(connection, FrameReader(1 << 20), HELLO)[0])
+    if not isinstance(reply, Welcome):
+        raise ClusterFailed(f"the node on port {port} refused the connection: {reply}")
+    return reply.steady - time.monotonic_ns() // 1000
 
 
 def _try_put(connection: socket.socket, count: int) -> str:

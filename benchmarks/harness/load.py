@@ -5,10 +5,21 @@ import subprocess
 from typing import Any, Final, NamedTuple
 
 from benchmarks.harness.c_programs import program
-from benchmarks.harness.clusters import HELLO, Cluster, pinned
+from benchmarks.harness.clusters import HELLO, Cluster, clock_offset_us, pinned
+from kvorum.client.core.retry_policy import LIFETIME_MAX_US
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.wire.client_frames import FULL_READ, READ_FIRST, REPORT_READ, YIELDS
+from kvorum.wire.put_deadlines import code_at_most
 
 TABLE_DURABILITY: Final = 255
+# The flags, retry flags and lifetime that the Python client gives a ``set`` in a default table.
+SET_FIELDS: Final = (READ_FIRST | REPORT_READ, FULL_READ | YIELDS, code_at_most(LIFETIME_MAX_US))
+
+
+def initial_values(keys: int, value_bytes: int) -> dict[bytes, bytes]:
+    """Return the load generator's keys, each with a value that its gets accept."""
+    names = (b"k%015d" % number for number in range(keys))
+    return {key: (key + b"-0000000001-").ljust(value_bytes, b"v") for key in names}
 
 
 class Step(NamedTuple):
@@ -20,10 +31,12 @@ class Step(NamedTuple):
     warm_seconds: float
     seconds: float
     rate: float = 0.0  # total requests per second, or 0 to send as fast as possible
+    is_set: bool = False  # Writes have no context, so that the node reads the key first.
 
     def __str__(self) -> str:
         shape = f"{self.connections}x{self.depth}"
-        return f"{shape} {self.put_percent} {self.warm_seconds} {self.seconds} {self.rate}"
+        times = f"{self.warm_seconds} {self.seconds} {self.rate}"
+        return f"{shape} {self.put_percent} {times} {self.is_set:d}"
 
 
 class LoadFailed(RuntimeError):
@@ -47,6 +60,8 @@ class Load:
         arguments = {
             "-p": ",".join(map(str, cluster.ports)),
             "-P": ",".join(map(str, cluster.pids)),
+            "-c": ",".join(str(clock_offset_us(port)) for port in cluster.ports),
+            "-S": bytes(SET_FIELDS).hex(),
             "-H": HELLO.hex(),
             "-k": str(keys),
             "-v": str(value_bytes),
@@ -56,6 +71,8 @@ class Load:
         if nodes:
             arguments["-n"] = nodes.hex()
         options = [part for pair in arguments.items() for part in pair]
+        if core is None:
+            options.append("-s")
         with pinned(core):
             self._process = subprocess.Popen(
                 [program("loadgen"), *options, "-"],

@@ -13,10 +13,6 @@ Rounds = Annotated[int, typer.Option(help="Number of rounds. Medians are reporte
 Keys = Annotated[
     int, typer.Option(help="Number of keys, which are all written before the measurement.")
 ]
-Only = Annotated[
-    list[str] | None,
-    typer.Option(help="Select an engine, shape or load, such as memory, 256x1 or mix. Repeatable."),
-]
 Check = Annotated[bool, typer.Option("--check", help="Exit with code 1 if a limit is exceeded.")]
 Results = Annotated[Path, typer.Option(help="Directory for the JSON Lines result files.")]
 IsCompiled = Annotated[

@@ -31,15 +31,14 @@ class NotInstalled(Exception):
 
 
 class Store(NamedTuple):
-    """How to start a store, and the frames that ``limit/peerload.c`` sends to it."""
+    """How to start a store, and the frames that ``peerload.c`` sends to it."""
 
     start: Callable[[int, Path], AbstractContextManager[Cluster]]
     framing: str
     hello: bytes
     put: Callable[[bytes], bytes]  # builds the put frame for a value
     get: bytes
-    # The duration of the load before the first round, for a store with a just-in-time compiler.
-    warm_up_seconds: float = 0.0
+    needs_warm_up: bool = False  # The store has a just-in-time compiler.
 
 
 @contextmanager
@@ -254,6 +253,8 @@ memtable_allocation_type: heap_buffers
 listen_address: 127.0.0.1
 rpc_address: 127.0.0.1
 start_native_transport: true
+# The cluster is empty, so a new node has nothing to stream.
+auto_bootstrap: false
 concurrent_reads: 32
 concurrent_writes: 32
 # Until the JVM has compiled the code, requests can take longer than the default timeouts.
@@ -347,6 +348,7 @@ def _joined_one_by_one(
                 f"-Dlogback.configurationFile={node_folder}/logback.xml",
                 "-Dcassandra-foreground=yes",
                 "-Dcassandra.ring_delay_ms=5000",
+                "-Dcassandra.skip_wait_for_gossip_to_settle=0",
                 "org.apache.cassandra.service.CassandraDaemon",
             ]
             pids += stack.enter_context(started(core, [command], node_folder))
@@ -423,6 +425,6 @@ STORES: Final = {
     ),
     "Cassandra, QUORUM": Store(
         _cassandra, "cql", CQL_HELLO,
-        lambda value: _execute(INSERT, KEY, value), _execute(SELECT, KEY), warm_up_seconds=300.0,
+        lambda value: _execute(INSERT, KEY, value), _execute(SELECT, KEY), needs_warm_up=True,
     ),
 }  # fmt: skip

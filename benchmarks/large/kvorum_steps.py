@@ -11,18 +11,17 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-import psutil
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import ClusterFailed, local_topology
+from benchmarks.harness.cpu_time import cpu_seconds, settle
 from benchmarks.harness.private_memory import PeakMemory
 from benchmarks.harness.progress import Progress, reporting
 from benchmarks.harness.results import ROOT
 from benchmarks.large import client_programs
 from benchmarks.large.plan import Plan, Step, check_count, check_export
 from benchmarks.large.steady_writer import SteadyWriter
-from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.base.retry import ProgressTimeout
 from kvorum.local.child_processes import LocalCluster, NodeProcess
 from kvorum.model.quorum import Durability
@@ -96,11 +95,11 @@ class _Steps:
 
     def load(self) -> None:
         """Write all records with ``put_many``."""
-        processes = [psutil.Process(node.pid) for node in self._nodes]
+        pids = [node.pid for node in self._nodes]
         command = [sys.executable, "-m", client_programs.__name__, "load-kvorum", self._addresses]
         command += [str(self._records), str(self._plan.value_bytes), str(self._plan.calls)]
         with self._running(Step.LOAD) as progress:
-            cpu_before = cpu_seconds(processes)
+            cpu_before = cpu_seconds(pids)
             with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as client:
                 assert client.stdout is not None
                 for line in client.stdout:
@@ -111,7 +110,7 @@ class _Steps:
             self._wait_for_all_replicas(progress)
             self._settle()
         self._report(Step.LOAD, seconds)
-        self._report(LOAD_CPU, (cpu_seconds(processes) - cpu_before) * 1e6 / self._records)
+        self._report(LOAD_CPU, (cpu_seconds(pids) - cpu_before) * 1e6 / self._records)
         self._report(DISK, max(disk_bytes(node.data) for node in self._nodes) / 1e6)
 
     def restart(self, step: Step) -> None:

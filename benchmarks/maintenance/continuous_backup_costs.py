@@ -22,16 +22,15 @@ from statistics import mean
 from threading import Event
 from typing import Any, Final, NamedTuple
 
-import psutil
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import Cluster, ClusterFailed, free_ports, kvorum_cluster
+from benchmarks.harness.cpu_time import cpu_seconds, settle
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
 from benchmarks.harness.other_stores import wait_until
 from benchmarks.harness.private_memory import PeakMemory
 from benchmarks.harness.results import append, show
-from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.repository import backups_in
@@ -197,10 +196,10 @@ def measure_puts(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
         load.fill()
         plain_load.fill()
         service.wait_beyond(0)
-        process = [psutil.Process(service.process.pid)]
+        pids = [service.process.pid]
         # The order is plain, backed up, backed up, plain, so that a drift affects both alike.
         for turn in (plain_load, load, load, plain_load):
-            before = cpu_seconds(process)
+            before = cpu_seconds(pids)
             running = thread.submit(turn.run, step)
             # Sample the age in every turn, because an idle service saves less often.
             while not running.done():
@@ -211,7 +210,7 @@ def measure_puts(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
                 plain_us.append(result["server_cpu_us_per_op"])
             else:
                 nodes_us.append(result["server_cpu_us_per_op"])
-                service_us.append(1e6 * (cpu_seconds(process) - before) / result["puts"])
+                service_us.append(1e6 * (cpu_seconds(pids) - before) / result["puts"])
     return [
         ratio_row("node CPU per put, µs; without a service", mean(nodes_us), mean(plain_us), 1.15),
         # Only the second round counts, because the first one saves fewer puts than it makes.

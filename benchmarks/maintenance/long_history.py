@@ -20,17 +20,16 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
 
-import psutil
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
+from benchmarks.harness.cpu_time import cpu_seconds, settle
 from benchmarks.harness.delayed_bucket import URL, delayed_bucket
 from benchmarks.harness.other_stores import NotInstalled, redis_command, redis_servers
 from benchmarks.harness.results import append, show
 from benchmarks.maintenance.continuous_backup_costs import GROWTH, Programs, Service, ratio_row
 from benchmarks.maintenance.synthetic_history import FILES_PER_HOUR, SyntheticHistory
-from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.backup.continuous.base_schedule import has_outgrown
 from kvorum.backup.continuous.log_reader import StoredLog
 from kvorum.dynamodb.native_access import run_operation
@@ -39,7 +38,6 @@ from scripts import compiled
 FIGURE: Final = "recovery with a long history"
 DAYS: Final = 35
 DAILY_SHARE: Final = 0.01
-CLOCK_TICK_SECONDS: Final = 0.01
 STEP: Final = 2_000
 KEY: Final = {"id": {"S": "one"}}
 
@@ -218,11 +216,10 @@ def restore_cpu_us(programs: Programs, history: SyntheticHistory) -> float:
     """Return the CPU time that a new node needs for each restored record."""
     with _one_node(programs) as cluster:
         settle(cluster.pids)
-        node = [psutil.Process(pid) for pid in cluster.pids]
-        before = cpu_seconds(node)
+        before = cpu_seconds(cluster.pids)
         programs.run(cluster, "restore", str(history.base), "--table", "default", "--as", "new")
         settle(cluster.pids)
-        return 1e6 * max(cpu_seconds(node) - before, CLOCK_TICK_SECONDS) / history.manifest.records
+        return 1e6 * (cpu_seconds(cluster.pids) - before) / history.manifest.records
 
 
 def run(plan: Plan, console: Console, results: Path) -> Rows:

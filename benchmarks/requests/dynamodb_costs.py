@@ -14,13 +14,13 @@ from typing import Any, Final, NamedTuple
 from rich.console import Console
 
 from benchmarks.harness.clusters import kvorum_cluster
+from benchmarks.harness.cpu_time import settle
 from benchmarks.harness.other_stores import NotInstalled, wait_until
 from benchmarks.harness.results import append, show
 from benchmarks.requests import dynamodb_scenarios as scenarios
 from benchmarks.requests.dynamodb_client import Sample, Servers
 from benchmarks.requests.dynamodb_throughput import EMULATOR, create_table, emulator
 from benchmarks.requests.dynamodb_workloads import STREAM, Workload, create, prepare, workloads
-from benchmarks.requests.macro import settle
 from scripts import compiled
 
 FIGURE: Final = "The costs of DynamoDB applications on three durable nodes"

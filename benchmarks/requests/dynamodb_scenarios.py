@@ -9,9 +9,9 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from benchmarks.harness.clusters import ClusterFailed, kvorum_cluster
+from benchmarks.harness.cpu_time import settle
 from benchmarks.requests import dynamodb_workloads as orders
 from benchmarks.requests.dynamodb_client import Request, Servers, request
-from benchmarks.requests.macro import settle
 
 SYNC_SECONDS: Final = 0.2
 # Runs "python -m kvorum ..." with a delay in each sync of the write-ahead log.

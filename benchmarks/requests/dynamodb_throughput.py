@@ -15,19 +15,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import psutil
 from rich.console import Console
 
 from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
+from benchmarks.harness.cpu_time import cpu_seconds, settle
 from benchmarks.harness.load import LoadFailed
 from benchmarks.harness.other_stores import NotInstalled, started, wait_until
 from benchmarks.harness.results import append, show
 from benchmarks.requests.dynamodb_client import connect, request, send
-from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.local.child_processes import free_ports
 from scripts import compiled
 
-SCRIPT: Final = Path(__file__).parents[1] / "limit" / "dynamodb.lua"
+SCRIPT: Final = Path(__file__).parents[1] / "load_generators" / "dynamodb.lua"
 EMULATOR: Final = "dynalite"
 FIGURE: Final = "The DynamoDB API compared with dynalite"
 NODES: Final = {1: "kvorum, 1 node", 3: "kvorum, 3 nodes"}
@@ -136,8 +135,7 @@ def _request(port: int, operation: str, document: dict[str, Any]) -> tuple[int, 
 
 def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
     settle(cluster.pids)
-    processes = [psutil.Process(pid) for pid in cluster.pids]
-    before = cpu_seconds(processes)
+    before = cpu_seconds(cluster.pids)
     ports = [str(port) for port in cluster.http_ports]
     process = subprocess.run(
         [
@@ -157,7 +155,7 @@ def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:
         text=True,
         check=True,
     )
-    used = cpu_seconds(processes) - before
+    used = cpu_seconds(cluster.pids) - before
     result = json.loads(process.stdout.strip().splitlines()[-1])
     if result["errors"] or not result["operations"]:
         raise LoadFailed(

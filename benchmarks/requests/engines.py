@@ -24,12 +24,12 @@ import typer
 from rich.console import Console
 
 from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster, pinned
+from benchmarks.harness.cpu_time import settle
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
 from benchmarks.harness.options import Build, Check, Records, Results, Rounds, Seconds, require_some
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests import dynamodb_workloads as orders
 from benchmarks.requests.dynamodb_client import Document, Servers, connect, request, send
-from benchmarks.requests.macro import settle
 from kvorum.client.sync_client import Client
 from scripts import compiled
 

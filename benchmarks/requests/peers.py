@@ -4,6 +4,10 @@ All stores run at the same time on the first core. In each round, a load generat
 loads one store after the other. The main result is CPU time per operation, relative to
 ``REFERENCE`` in the same round, because the speed of a shared machine changes between rounds.
 
+kvorum has the default settings, unless a row's name says otherwise. Each request goes to its key's
+first owner, as the client sends it. The headline is ``set``, for which the node reads the key and
+replaces its values. A put with a context needs no read. The atomic put is conditional.
+
 Redis is required as the reference, and other stores are skipped if they are not installed. For
 Cassandra, run ``mvn dependency:copy-dependencies`` in a Maven project that depends on
 ``org.apache.cassandra:cassandra-all``, and set ``CASSANDRA_JARS`` to the resulting directory. With
@@ -11,8 +15,8 @@ all stores, a run takes about 20 minutes.
 
 This setup does not suit Cassandra, which is designed for many cores per node, so its result says
 nothing about large machines. Cassandra has a heap of 2 GB, uses prepared statements and ``QUORUM``,
-and syncs its commit log every ten seconds, which is closest to kvorum's durability ``none``. It is
-warmed up for five minutes, and its cost may still fall afterwards.
+and syncs its commit log every ten seconds, which is closest to kvorum's durability ``none``. Its
+cost falls for minutes while the JVM compiles, so a short --warm-up-seconds overstates the cost.
 """
 
 import json
@@ -25,45 +29,64 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import psutil
 import typer
 from rich.console import Console
 
 from benchmarks.harness.atomic_table import create_atomic_table, first_owners
-from benchmarks.harness.bar_chart import bars
 from benchmarks.harness.c_programs import program
-from benchmarks.harness.clusters import (
-    Cluster,
-    ClusterFailed,
-    kvorum_cluster,
-    limit_cluster,
-    pinned,
-)
+from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster, pinned
+from benchmarks.harness.cpu_time import settle
 from benchmarks.harness.load import TABLE_DURABILITY, Load, LoadFailed, Step
-from benchmarks.harness.options import Keys, Results, Rounds, Seconds
+from benchmarks.harness.options import Build, Keys, Results, Rounds, Seconds, require_some
 from benchmarks.harness.other_stores import STORES, NotInstalled
 from benchmarks.harness.results import RESULTS, append
-from benchmarks.requests.macro import settle
+from kvorum.client.sync_client import Client
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.server.disk.engine_registry import default_engine
 from scripts import compiled
 
+
+class Variant(NamedTuple):
+    """How one of kvorum's clusters differs from the defaults."""
+
+    write: Literal["set", "put", "atomic put"] = "set"
+    engine: str = default_engine()
+    durability: int = TABLE_DURABILITY
+    has_dead_node: bool = False
+    is_pure: bool = False
+
+
 REFERENCE: Final = "Redis, 2 replicas, WAIT 1"
-LIMIT: Final = "C baseline"
-ATOMIC: Final = "kvorum, LMDB, atomic table"
-ONE_DEAD: Final = "kvorum, in memory, 1 of 3 dead"
+SET: Final = "kvorum, set with the defaults"
+PUT: Final = "kvorum, put with a context"
+ATOMIC: Final = "kvorum, atomic put"
+PURE: Final = "kvorum, set in pure Python"
 OURS: Final = {
-    "kvorum, in memory": ("memory", Durability.NONE),
-    "kvorum, LMDB, durability none": ("lmdb", Durability.NONE),
-    "kvorum, LMDB, durability one": ("lmdb", Durability.ONE),
-    "kvorum, LMDB, durability quorum": ("lmdb", Durability.QUORUM),
-    "kvorum, LMDB, durability all": ("lmdb", Durability.ALL),
-    ATOMIC: ("lmdb", TABLE_DURABILITY),
-    ONE_DEAD: ("memory", Durability.NONE),
+    SET: Variant(),
+    PUT: Variant("put"),
+    ATOMIC: Variant("atomic put"),
+    PURE: Variant(is_pure=True),
+    "kvorum, set with durability none": Variant(durability=Durability.NONE),
+    "kvorum, set in memory": Variant(engine="memory", durability=Durability.NONE),
+    "kvorum, set with 1 of 3 nodes dead": Variant(has_dead_node=True),
 }
-BARS: Final = f"CPU time per put, as a multiple of {REFERENCE!r}"
+# Further ratios that are reported if both stores were measured.
+COMPARISONS: Final = (
+    (SET, PUT),
+    (SET, "Redis, 2 replicas, AOF synced"),
+    (SET, "etcd"),
+    (SET, "Cassandra, QUORUM"),
+    (ATOMIC, "etcd"),
+    (SET, PURE),
+)
+COST: Final = "server_cpu_us_per_op"
+
+# For each load of one store, the result of each round.
+Samples = dict[str, list[dict[str, Any]]]
 
 
 class Plan(NamedTuple):
@@ -77,12 +100,14 @@ class Plan(NamedTuple):
     value_bytes: int = 256
     rate: float = 500.0  # puts per second while latency is measured
     only: tuple[str, ...] = ()  # select stores whose name contains any of these
+    warm_up_seconds: float = 300.0  # of a store with a just-in-time compiler
+    source: Path | None = None  # contains the build to measure, if not that of the working tree
 
     def chosen(self) -> list[str]:
         """Return the names of the stores to measure, which always include the reference."""
-        names = [*OURS, LIMIT, *STORES]
+        names = [*OURS, *STORES]
         wanted = [name for name in names if any(word in name for word in self.only or ("",))]
-        return list(dict.fromkeys([*wanted, REFERENCE]))
+        return list(dict.fromkeys([REFERENCE, *wanted]))
 
 
 class Loaded(NamedTuple):
@@ -95,29 +120,30 @@ class Loaded(NamedTuple):
 
 @contextmanager
 def _start_native(name: str, plan: Plan, cores: tuple[int, int], folder: Path) -> Iterator[Loaded]:
-    engine, durability = OURS.get(name, ("", TABLE_DURABILITY))
+    variant = OURS[name]
     core, load_core = cores
+    source = compiled.SOURCE if variant.is_pure else plan.source or compiled.folder()
     with ExitStack() as stack:
-        cluster = stack.enter_context(
-            kvorum_cluster(engine, core, folder, source=compiled.folder())
-            if engine
-            else limit_cluster(core)
-        )
-        table, nodes = DEFAULT_TABLE_ID, b""
-        if name == ATOMIC:
+        cluster = stack.enter_context(kvorum_cluster(variant.engine, core, folder, source=source))
+        if variant.write == "atomic put":
             table, topology = create_atomic_table(cluster)
-            nodes = first_owners(topology, table, plan.keys)
-        if name == ONE_DEAD:
+        else:
+            with Client([f"127.0.0.1:{port}" for port in cluster.ports]) as client:
+                client.table("default").get("ready")
+                table, topology = DEFAULT_TABLE_ID, client.topology
+        nodes = first_owners(topology, table, plan.keys)
+        if variant.has_dead_node:
             os.kill(cluster.pids[-1], signal.SIGKILL)
-            cluster = Cluster(cluster.ports[:-1], cluster.pids[:-1])
+            cluster, nodes = Cluster(cluster.ports[:-1], cluster.pids[:-1]), b""
+        durability = int(variant.durability)
         load = stack.enter_context(
-            Load(cluster, load_core, plan.keys, plan.value_bytes, int(durability), table, nodes)
+            Load(cluster, load_core, plan.keys, plan.value_bytes, durability, table, nodes)
         )
 
         def run(operation: str, rate: float) -> dict[str, Any]:
             percent = 100 if operation == "put" else 0
             times = (plan.warm_seconds, plan.seconds, rate)
-            return load.run(Step(plan.connections, 1, percent, *times))
+            return load.run(Step(plan.connections, 1, percent, *times, variant.write == "set"))
 
         yield Loaded(cluster.pids, run, _filled(cluster, load.fill, plan.keys))
 
@@ -172,16 +198,15 @@ def _warm_up(name: str, loaded: Loaded, seconds: float, console: Console) -> Non
     """Load a store in bursts. The pauses leave the core to the store's just-in-time compiler."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
-        put, get = (loaded.run(kind, 0.0)["server_cpu_us_per_op"] for kind in ("put", "get"))
+        put, get = (loaded.run(kind, 0.0)[COST] for kind in ("put", "get"))
         console.log(f"warming up {name}: {put:.0f} µs per put, {get:.0f} µs per get")
         settle(loaded.pids)
 
 
-def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Return a result row for each measured store, and the reason for each skipped store."""
+def measure(plan: Plan, console: Console) -> list[dict[str, Any]]:
+    """Return a result row for each store that could be started."""
     cores = sorted(os.sched_getaffinity(0))
-    missing: dict[str, str] = {}
-    samples: dict[str, dict[str, list[dict[str, Any]]]] = {}
+    samples: dict[str, Samples] = {}
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
         running: dict[str, Loaded] = {}
@@ -195,10 +220,12 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
                     start(name, plan, (cores[0], cores[-1]), store_folder)
                 )
             except (NotInstalled, ClusterFailed) as error:
-                missing[name] = str(error)
+                if name == REFERENCE:
+                    raise
+                console.print(f"not measured: {name}: {error}", markup=False)
         for name, loaded in running.items():
-            if name in STORES:
-                _warm_up(name, loaded, STORES[name].warm_up_seconds, console)
+            if name in STORES and STORES[name].needs_warm_up:
+                _warm_up(name, loaded, plan.warm_up_seconds, console)
         for number in range(1, plan.rounds + 1):
             for name, loaded in running.items():
                 console.log(f"round {number} of {plan.rounds}: {name}")
@@ -210,25 +237,26 @@ def measure(plan: Plan, console: Console) -> tuple[list[dict[str, Any]], dict[st
                 }.items():
                     store_samples[load_name].append(loaded.run(operation, rate))
                     settle(loaded.pids)
-    if REFERENCE in missing:
-        raise ClusterFailed(f"cannot start the reference ({REFERENCE}): {missing[REFERENCE]}")
-    return [
-        _row(name, samples[name], samples[REFERENCE], running[name]) for name in running
-    ], missing
+    return [row_of(name, samples, loaded.bytes_per_key) for name, loaded in running.items()]
 
 
-def _row(
-    name: str,
-    own: dict[str, list[dict[str, Any]]],
-    reference: dict[str, list[dict[str, Any]]],
-    loaded: Loaded,
-) -> dict[str, Any]:
-    cost = "server_cpu_us_per_op"
+def _ratios(own: Samples, other: Samples, operation: str) -> list[float]:
+    pairs = zip(own[operation], other[operation], strict=True)
+    return [ours[COST] / theirs[COST] for ours, theirs in pairs]
+
+
+def row_of(name: str, samples: dict[str, Samples], bytes_per_key: float) -> dict[str, Any]:
+    """Return the medians of one store. Each ratio is computed within a round."""
+    own = samples[name]
     row: dict[str, Any] = {"store": name, "rounds": len(own["put"])}
+    row["relative_to"] = {
+        other: {kind: statistics.median(_ratios(own, samples[other], kind)) for kind in own}
+        for store, other in COMPARISONS
+        if store == name and other in samples
+    }
     for operation in ("put", "get"):
-        pairs = zip(own[operation], reference[operation], strict=True)
-        ratios = [ours[cost] / theirs[cost] for ours, theirs in pairs]
-        row[f"{operation}_us"] = statistics.median(sample[cost] for sample in own[operation])
+        ratios = _ratios(own, samples[REFERENCE], operation)
+        row[f"{operation}_us"] = statistics.median(sample[COST] for sample in own[operation])
         row[f"{operation}_ratio"] = statistics.median(ratios)
         row[f"{operation}_ratio_lowest"], row[f"{operation}_ratio_highest"] = (
             min(ratios),
@@ -239,19 +267,19 @@ def _row(
         )
     for percentile in ("p50_us", "p99_us", "p999_us"):
         row[percentile] = statistics.median(sample[percentile] for sample in own["paced"])
-    return row | {"bytes_per_key": loaded.bytes_per_key}
+    return row | {"bytes_per_key": bytes_per_key}
 
 
 def table(rows: list[dict[str, Any]], plan: Plan) -> str:
     """Return the rows as a Markdown table for ``README.md``."""
     headings = (
         "",
-        "put, CPU",
+        "write, CPU",
         "range",
-        "puts/s",
+        "writes/s",
         "get, CPU",
         "gets/s",
-        f"p50, p99, p99.9 at {plan.rate:.0f} puts/s",
+        f"p50, p99, p99.9 at {plan.rate:.0f} writes/s",
         "memory per key",
     )
     lines = [headings, ("---", *("---:" for _ in headings[1:]))]
@@ -275,17 +303,18 @@ def table(rows: list[dict[str, Any]], plan: Plan) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def run(
-    plan: Plan, console: Console, results: Path, picture: Path | None = None
-) -> list[dict[str, Any]]:
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Run the benchmark, print and save the results, and return them."""
-    rows, missing = measure(plan, console)
-    console.print(f"CPU time of all processes, as a multiple of that of {REFERENCE!r}:\n")
-    console.print(table(rows, plan), soft_wrap=True, highlight=False)
-    if picture is not None:
-        picture.write_text(bars({row["store"]: row["put_ratio"] for row in rows}, BARS))
-    for name, reason in missing.items():
-        console.print(f"not measured: {name}: {reason}")
+    rows = measure(plan, console)
+    lines = [f"CPU time of all processes, as a multiple of that of {REFERENCE!r}:", ""]
+    lines += [table(rows, plan), ""]
+    lines += [
+        f"{row['store']!r} relative to {other!r}: write {ratios['put']:.2f}, "
+        f"get {ratios['get']:.2f}, write at {plan.rate:.0f} a second {ratios['paced']:.2f}"
+        for row in rows
+        for other, ratios in row["relative_to"].items()
+    ]
+    console.print("\n".join(lines), soft_wrap=True, highlight=False)
     append("peers", rows, results)
     return rows
 
@@ -300,11 +329,21 @@ def command(
         list[str] | None,
         typer.Option(help="Select stores whose name contains this text. Repeatable."),
     ] = None,
-    picture: Annotated[Path | None, typer.Option(help="SVG file for a chart of the puts.")] = None,
+    warm_up_seconds: Annotated[float, typer.Option(help="Warm-up of Cassandra.")] = 300,
+    build: Build = None,
     results: Results = RESULTS,
 ) -> None:
     """Compare the compiled build with Redis, etcd and Cassandra, if they are installed."""
+    for text in only or ():
+        require_some([name for name in (*OURS, *STORES) if text in name], [text])
     plan = Plan(
-        rounds, seconds, keys=keys, value_bytes=value_bytes, rate=rate, only=tuple(only or ())
+        rounds,
+        seconds,
+        keys=keys,
+        value_bytes=value_bytes,
+        rate=rate,
+        only=tuple(only or ()),
+        warm_up_seconds=warm_up_seconds,
+        source=build.parent if build else None,
     )
-    run(plan, Console(), results, picture)
+    run(plan, Console(), results)

@@ -24,7 +24,8 @@ from rich.console import Console
 from benchmarks.everyday.servers import SMALL_FLUSH_BYTES
 from benchmarks.harness.atomic_table import create_atomic_table, first_owners
 from benchmarks.harness.clusters import NODES, Cluster, ClusterFailed, kvorum_cluster
-from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
+from benchmarks.harness.cpu_time import settle
+from benchmarks.harness.load import TABLE_DURABILITY, Load, Step, initial_values
 from benchmarks.harness.options import (
     BASELINE,
     Build,
@@ -38,7 +39,6 @@ from benchmarks.harness.other_stores import NotInstalled
 from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests import dynamodb_workloads, peers
 from benchmarks.requests.dynamodb_client import Servers
-from benchmarks.requests.macro import settle
 from kvorum.client.sync_client import Client
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
 from scripts import compiled
@@ -79,11 +79,9 @@ class Target(NamedTuple):
 
 def _fill(cluster: Cluster, records: int) -> bytes:
     """Create an ``lww`` table with values that the load generator accepts, and return its id."""
-    keys = [b"k%015d" % number for number in range(records)]
     with Client([f"127.0.0.1:{port}" for port in cluster.ports], timeout_seconds=60) as client:
         table_id = client.create_table("latest", resolution="lww").table_id
-        values = {key: (key + b"-0000000001-").ljust(VALUE_BYTES, b"v") for key in keys}
-        client.table("latest").put_many(values, retry=True)
+        client.table("latest").put_many(initial_values(records, VALUE_BYTES), retry=True)
     return table_id
 
 

@@ -29,10 +29,10 @@ from rich.console import Console
 
 from benchmarks.harness import results as result_files
 from benchmarks.harness.clusters import NAMES, ClusterFailed, kvorum_cluster
+from benchmarks.harness.cpu_time import settle
 from benchmarks.harness.options import Build, IsCompiled, Results, Rounds, Seconds
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.requests.dynamodb_client import Request, Servers, connect, request, send
-from benchmarks.requests.macro import settle
 from scripts import compiled
 
 # Idle threads of the library would spin, and their CPU time would flatter the nodes.

@@ -1,11 +1,8 @@
 """Run each benchmark briefly to check that it still works. These tests do not check speed."""
 
 import json
-import os
 import subprocess
 import sys
-from collections import Counter
-from contextlib import nullcontext
 from itertools import product
 from pathlib import Path
 
@@ -13,33 +10,25 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
+import kvorum
 from benchmarks.__main__ import app_of
 from benchmarks.beyond_memory import comparison as beyond_memory
 from benchmarks.beyond_memory import nodes as memory_nodes
 from benchmarks.beyond_memory import steps as memory_steps
-from benchmarks.harness.clusters import limit_cluster
-from benchmarks.harness.load import Load, Step
+from benchmarks.harness import cpu_time
 from benchmarks.harness.results import ROOT
 from benchmarks.maintenance import continuous_backup_costs, long_history
-from benchmarks.maintenance import small_table as beside
-from benchmarks.requests import clients, dynamodb_costs, dynamodb_throughput, instructions, macro
-from benchmarks.requests.many_nodes import accounting
-from benchmarks.requests.many_nodes import comparison as many_nodes
+from benchmarks.requests import dynamodb_costs, dynamodb_throughput, instructions, many_nodes, peers
 from benchmarks.sweep.groups import GROUPS
 from tests.support.requirements import requires
 
 KEYS = 2000
-EVERYTHING = (
-    ("limit", "memory", "lmdb"),
-    ("1x1", "64x1", "256x1", "16x16"),
-    ("put", "get", "mix"),
-)
 
 
 @pytest.fixture
 def _skip_settling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the wait for idle nodes between loads, because these tests do not need accuracy."""
-    monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
+    monkeypatch.setattr(cpu_time, "SETTLE_SECONDS", 0.0)
 
 
 @requires("linux", "redis")
@@ -61,40 +50,24 @@ def test_program_that_instructions_counts_runs_without_valgrind(case: str):
 
 
 def test_benchmark_filter_that_matches_no_case_is_rejected():
-    refused = CliRunner().invoke(app_of("macro"), ["--only", "mxi"])
+    refused = CliRunner().invoke(app_of("peers"), ["--only", "mxi"])
 
     assert refused.exit_code == 2
     assert "no measurement matches 'mxi'" in refused.output
 
 
-@pytest.mark.parametrize("shape", ["1x1", "64x1", "256x1", "16x16"])
-def test_c_baseline_serves_puts_and_gets_correctly(shape: str):
-    """The load generator checks every value that it reads, and that there are no siblings."""
-    core = min(os.sched_getaffinity(0))
-    connections, depth = map(int, shape.split("x"))
-    with limit_cluster(core) as cluster, Load(cluster, core, KEYS, 100, 255) as load:
-        filled = load.fill()
-        mixed = load.run(Step(connections, depth, 50, 0.05, 0.2))
-        read = load.run(Step(connections, depth, 0, 0.0, 0.2))
-
-    assert filled["operations"] == filled["puts"] == KEYS
-    assert mixed["puts"] > 0
-    assert read["operations"] > 0
-    assert read["puts"] == 0
-    assert mixed["server_cpu_us_per_op"] > 0
-
-
+@requires("linux", "compiler", "redis")
 @pytest.mark.usefixtures("_skip_settling")
-def test_macro_benchmark_measures_every_engine_shape_and_load(tmp_path: Path):
-    plan = macro.Plan(seconds=0.15, warm_seconds=0.02, rounds=1, keys=KEYS)
+def test_peers_benchmark_compares_a_set_with_a_put(tmp_path: Path):
+    """The load generator checks every value that it reads, and that there are no siblings."""
+    only, source = (peers.SET, peers.PUT), Path(kvorum.__file__).parents[1]
+    plan = peers.Plan(1, 0.2, 0, connections=6, keys=600, only=only, source=source)
 
-    macro.run(plan, Console(quiet=True), tmp_path)
+    rows = peers.run(plan, Console(quiet=True), tmp_path)
 
-    rows = [json.loads(line) for line in (tmp_path / "macro.jsonl").read_text().splitlines()]
-    measured = [(row["nodes"], row["shape"], row["load"]) for row in rows]
-    assert sorted(measured) == sorted(product(*EVERYTHING))
-    assert all(row["operations"] > 0 for row in rows)
-    assert all(row["ratio"] > 0 for row in rows)
+    _, with_set, with_put = rows
+    assert [row["store"] for row in rows] == [peers.REFERENCE, *only]
+    assert with_set["relative_to"][peers.PUT]["put"] == with_set["put_us"] / with_put["put_us"]
 
 
 @pytest.mark.usefixtures("_skip_settling")
@@ -109,29 +82,14 @@ def test_continuous_backup_benchmark_reports_each_ratio(tmp_path: Path):
     assert all(row["ratio"] > 0 for row in rows if row is not rows[1])
 
 
-@requires("linux", "compiler", "wrk")
+@requires("linux", "compiler")
 @pytest.mark.usefixtures("_skip_settling")
 def test_many_nodes_benchmark_compares_each_load(tmp_path: Path):
-    plan = many_nodes.Plan(groups=2, seconds=1, rounds=1, partitions=32)
-    rows = many_nodes.run(plan, Console(quiet=True), tmp_path)
+    plan = many_nodes.Plan(groups=2, rate=50, seconds=0.5, rounds=1, partitions=32, keys=400)
+    *rows, _ = many_nodes.run(plan, Console(quiet=True), tmp_path)
 
     assert [row["load"] for row in rows] == list(many_nodes.LOADS)
     assert all(row["ratio"] == row["one_cluster_us"] / row["independent_us"] for row in rows)
-
-
-@requires("linux", "compiler")
-@pytest.mark.usefixtures("_skip_settling")
-def test_many_nodes_benchmark_runs_each_control_experiment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-):
-    # perf does not work in containers. test_profile_parts.py tests how its output is divided.
-    monkeypatch.setattr(accounting, "recording", lambda *_: nullcontext())
-    monkeypatch.setattr(accounting, "read_recording", lambda _: (Counter(), Counter()))
-    plan = many_nodes.Plan(groups=2, seconds=1, rounds=1, partitions=32)
-    total, *_ = accounting.run(plan, Console(quiet=True), tmp_path)
-
-    assert total["part"] == accounting.TOTAL
-    assert sum(isinstance(cell, float) and cell > 0 for cell in total.values()) == 7
 
 
 @requires("linux")
@@ -148,14 +106,6 @@ def test_beyond_memory_benchmark_runs_every_step(
 
     assert [row["step"] for row in rows] == list(memory_steps.STEPS)
     assert all(row["cpu_ratio"] > 0 for row in rows)
-
-
-def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
-    beside.run(beside.Plan(records=50, others=KEYS, rounds=1), Console(quiet=True), tmp_path)
-
-    rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
-    assert [row["read by"] for row in rows] == ["Scan", "keys", "export", "drop"]
-    assert all(row["ratio"] > 0 for row in rows)
 
 
 @requires("wrk")
@@ -189,13 +139,6 @@ def test_vector_benchmark_checks_its_results_and_reports_ratios(tmp_path: Path):
     assert result.exit_code == 0, result.output
     rows = [json.loads(line) for line in (tmp_path / "vectors.jsonl").read_text().splitlines()]
     assert all(row["ratio"] > 0 for row in rows if row["unit"] != "MB")
-
-
-def test_clients_benchmark_reports_cpu_time_per_request(tmp_path: Path):
-    rows = clients.run(clients.Plan(1, 20), Console(quiet=True), tmp_path)
-
-    assert [row["request"] for row in rows[:2]] == ["put", "get"]
-    assert all(row["kvorum"] > 0 for row in rows)
 
 
 @pytest.mark.usefixtures("_skip_settling")

@@ -33,7 +33,7 @@ def test_readme_names_the_command_of_every_benchmark():
 def test_help_imports_no_benchmark():
     command = [sys.executable, "-X", "importtime", "-m", "benchmarks", "--help"]
     shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
-    assert "macro" in shown.stdout
+    assert "sweep" in shown.stdout
     assert " benchmarks." not in shown.stderr
 
 
@@ -48,6 +48,6 @@ def test_name_or_alias_selects_its_benchmark(name: str):
 
 def test_unknown_name_is_rejected(capsys: pytest.CaptureFixture[str]):
     with pytest.raises(SystemExit) as exit_:
-        main(["marco"])
+        main(["seewp"])
     assert exit_.value.code == 2
-    assert "'marco'" in capsys.readouterr().err
+    assert "'seewp'" in capsys.readouterr().err

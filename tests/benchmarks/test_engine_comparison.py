@@ -3,8 +3,9 @@
 import pytest
 from rich.console import Console
 
+from benchmarks.harness import cpu_time
 from benchmarks.harness.results import ROOT
-from benchmarks.requests import engines, macro
+from benchmarks.requests import engines
 from benchmarks.requests.engines import Sample
 from tests.support.requirements import requires
 
@@ -13,7 +14,7 @@ from tests.support.requirements import requires
 @requires("compiler")
 @pytest.mark.timeout(600)
 def test_every_load_is_measured_on_both_engines(monkeypatch):
-    monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
+    monkeypatch.setattr(cpu_time, "SETTLE_SECONDS", 0.0)
     plan = engines.Plan(ROOT / "src", rounds=1, records=500, seconds=0.2)
 
     rows = engines.measure(plan, Console(quiet=True))

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from benchmarks.harness import cpu_time
 from benchmarks.large import comparison, space, stores
 from benchmarks.large.comparison import FIGURES, KVORUM, REDIS, target_rows
 from benchmarks.large.kvorum_steps import LOAD_CPU, MEMORY
 from benchmarks.large.plan import Plan, Step, WrongCount, check_export
-from benchmarks.requests import macro
 from tests.support.requirements import requires
 
 
 def test_large_benchmark_measures_every_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
+    monkeypatch.setattr(cpu_time, "SETTLE_SECONDS", 0.0)
     plan = Plan(sizes=(500,), steps=frozenset(Step), partitions=8, missed_writes=200)
 
     comparison.run(plan, Console(quiet=True), tmp_path)

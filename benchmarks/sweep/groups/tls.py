@@ -57,7 +57,9 @@ def start_secure_cluster(lab: Lab) -> tuple[str, ssl.SSLContext]:
         for name in ("lww", "atomic"):
             administrator.create_table(name, resolution=name)
     rights = ["--write=lww", "--write=atomic"]
-    added = run(KVORUM, "user", "add", "shop", *rights, f"--nodes={address}", f"--secure={file}")
+    added = run(
+        "env", f"KVORUM_SECURE={file}", KVORUM, "user", "add", "shop", *rights, "-N", address
+    )
     return added.split()[-1], ssl.create_default_context(cadata=run(KVORUM, "secure", "ca", file))
 
 

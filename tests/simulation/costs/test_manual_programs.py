@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 
 import kvorum
-from benchmarks.programs.on_kvorum import manual, prepared, programs
 from kvorum.testing import Cluster
 from tests.support.alerts import RULES, run_promtool
 from tests.support.fakes.admin import idle_node, scraped_text
+from tests.support.manual_programs import manual, prepared, programs
 from tests.support.requirements import requires
 
 pytestmark = pytest.mark.long

@@ -1,9 +1,12 @@
 // A closed-loop load generator for kvorum's native client frames: one thread with epoll.
 //
-//   loadgen -p PORT,PORT,... -H HELLO [options] STEP ... | -
+//   loadgen -p PORT,PORT,... -c OFFSETS -H HELLO -S FIELDS [options] STEP ... | -
 //
 //   -p  ports on 127.0.0.1; connections are assigned to them round-robin
 //   -H  the handshake frame of every connection, in hexadecimal; its response is ignored
+//   -c  for each port, the microseconds by which its node's clock is ahead of CLOCK_MONOTONIC
+//   -S  the flags, retry flags and lifetime of a set, 3 bytes in hexadecimal
+//   -s  sleep between scheduled requests, which frees the core but adds to their latency
 //   -P  process ids whose CPU time is charged to the operations
 //   -t  table id, 8 bytes in hexadecimal (default: the table "default")
 //   -k  number of keys (100000)        -v  bytes of a value (100; at least 32)
@@ -13,11 +16,12 @@
 // Each STEP prints one line of JSON. With "-", steps are read from standard input, one per line,
 // until a line contains no step. A step is one of:
 //
-//   CxD PUT WARM SECONDS [RATE]
+//   CxD PUT WARM SECONDS [RATE [SET]]
 //                           C connections with D requests in flight on each, of which PUT percent
 //                           are puts. The first WARM seconds are not counted. RATE schedules that
 //                           many requests per second in total, one at a time on each connection,
-//                           and latency is then measured from the scheduled time.
+//                           and latency is then measured from the scheduled time. If SET is 1,
+//                           puts have no context, and replace the values that the node reads.
 //   fill                    put every key once through each node (16x16)
 //   learn                   get every key once (16x16)
 //
@@ -35,6 +39,7 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <stdbool.h>
 #include <sys/epoll.h>
 #include <sys/resource.h>
@@ -71,6 +76,7 @@ typedef struct {
     int fd;
     uint8_t client[8];
     uint64_t next_counter;
+    int64_t clock_offset_us;
     uint8_t *in, *out;
     size_t in_bytes, in_capacity, out_bytes, out_sent, out_capacity;
     bool blocked;
@@ -79,7 +85,7 @@ typedef struct {
 
 typedef struct {
     unsigned connections, depth;
-    int put_percent;
+    int put_percent, is_set;
     double warm, seconds, rate;
     bool sequential;             // visit every key once, in order
 } step;
@@ -89,12 +95,14 @@ typedef struct {
 } tally;
 
 static unsigned key_count = 100000, value_bytes = 100;
-static uint8_t *hello, *table;
-static size_t hello_bytes, table_bytes;
+static uint8_t *hello, *table, *set_fields;
+static size_t hello_bytes, table_bytes, set_bytes;
+static bool sleeps;
+static int64_t clock_offsets_us[PORTS_MAX];
 static uint8_t r, w, durability = 255;
 static uint16_t ports[PORTS_MAX];
 static pid_t pids[PIDS_MAX];
-static unsigned port_count, pid_count;
+static unsigned port_count, offset_count, pid_count;
 static key_state *keys;
 static uint8_t *nodes;           // port index for each key, or NULL if any port will do
 static size_t node_bytes;
@@ -148,10 +156,11 @@ static uint64_t lowest_open(const connection *c, unsigned depth) {
     return lowest;
 }
 
-static void send_put(connection *c, unsigned number, unsigned depth) {
+static void send_put(connection *c, unsigned number, const step *s) {
     call *made = &c->calls[number];
     key_state *key = &keys[made->key];
-    size_t bytes = sizeof(put_head) + KEY_BYTES + key->context_bytes + value_bytes;
+    uint32_t context_bytes = s->is_set ? 0 : key->context_bytes;
+    size_t bytes = sizeof(put_head) + KEY_BYTES + context_bytes + value_bytes;
     uint8_t *at = room(c, LENGTH_BYTES + bytes);
     made->counter = c->next_counter++;
     store32(at, (uint32_t)bytes);
@@ -159,16 +168,21 @@ static void send_put(connection *c, unsigned number, unsigned depth) {
     put_head *head = (put_head *)at;
     *head = (put_head){.kind = PUT, .partition_key_bytes = KEY_BYTES, .request = number, .w = w,
                        .durability = durability, .sloppy = 255,
-                       .context_bytes = key->context_bytes, .counter = made->counter,
-                       .first_sent = clock_ns(CLOCK_REALTIME) / 1000,
-                       .lowest_open = lowest_open(c, depth)};
+                       .context_bytes = context_bytes, .counter = made->counter,
+                       .first_sent = made->sent / 1000 + (uint64_t)c->clock_offset_us,
+                       .lowest_open = lowest_open(c, s->depth)};
+    if (s->is_set) {
+        head->flags = set_fields[0];
+        head->retry_flags = set_fields[1];
+        head->lifetime = set_fields[2];
+    }
     memcpy(head->table, table, TABLE_ID_BYTES);
     memcpy(head->client, c->client, sizeof head->client);
     at += sizeof *head;
     write_key(at, made->key);
     at += KEY_BYTES;
-    if (key->context_bytes) memcpy(at, key->context, key->context_bytes);
-    at += key->context_bytes;
+    if (context_bytes) memcpy(at, key->context, context_bytes);
+    at += context_bytes;
     write_mark(value, made->key, key->written + 1);
     memcpy(at, value, value_bytes);
 }
@@ -209,7 +223,7 @@ static bool issue(const step *s, unsigned index, unsigned number, uint32_t *next
     keys[key].busy = true;
     c->calls[number] = (call){.key = key, .in_flight = true, .is_put = is_put,
                               .sent = clock_ns(CLOCK_MONOTONIC)};
-    if (is_put) send_put(c, number, s->depth);
+    if (is_put) send_put(c, number, s);
     else send_get(c, number);
     return true;
 }
@@ -319,12 +333,13 @@ static void shake_hands(int fd) {
 }
 
 static void open_connection(connection *c, unsigned index, unsigned depth, unsigned first_port) {
-    struct sockaddr_in address = {.sin_family = AF_INET,
-                                  .sin_port = htons(ports[(index + first_port) % port_count]),
+    unsigned node = (index + first_port) % port_count;
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(ports[node]),
                                   .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     struct timeval patience = {.tv_sec = 10};
     int one = 1;
-    *c = (connection){.fd = socket(AF_INET, SOCK_STREAM, 0), .next_counter = 1};
+    *c = (connection){.fd = socket(AF_INET, SOCK_STREAM, 0), .next_counter = 1,
+                      .clock_offset_us = clock_offsets_us[node]};
     if (c->fd < 0 || connect(c->fd, (struct sockaddr *)&address, sizeof address)) die("connect");
     setsockopt(c->fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
     setsockopt(c->fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
@@ -450,6 +465,15 @@ static unsigned issue_due(const step *s, uint32_t *next, uint64_t start, uint64_
     }
 }
 
+// Sleep until a response arrives or request number `due` is due. If that request is overdue, its
+// connection is usually still busy, so sleep briefly.
+static void sleep_until_due(const step *s, uint64_t start, uint64_t due) {
+    uint64_t at = start + (uint64_t)((double)due * 1e9 / s->rate), now = clock_ns(CLOCK_MONOTONIC);
+    uint64_t wait = at > now ? at - now : 100000;
+    struct timespec timeout = {(time_t)(wait / 1000000000u), (long)(wait % 1000000000u)};
+    ppoll(&(struct pollfd){.fd = poller, .events = POLLIN}, 1, &timeout, NULL);
+}
+
 // Send requests until the step runs out of time or keys. Then wait for the requests in flight, so
 // that the next step knows every context. On a busy machine a short step may see no response at
 // all, so the step is extended until one arrives.
@@ -467,6 +491,7 @@ static void run_requests(const step *s, uint32_t *next, measurement *m) {
     }
     while (in_flight || (s->rate > 0 && !stopping)) {
         if (s->rate > 0 && !stopping) in_flight += issue_due(s, next, start, &due);
+        if (s->rate > 0 && sleeps) sleep_until_due(s, start, due);
         int ready = epoll_wait(poller, events, 256, s->rate > 0 ? 0 : 100);
         uint64_t now = clock_ns(CLOCK_MONOTONIC);
         if (ready > 0 || !in_flight) heard = now;
@@ -510,8 +535,8 @@ static bool parse_step(const char *text, step *s) {
     if (!strncmp(text, "fill", 4)) s->put_percent = 100;
     else if (strncmp(text, "learn", 5)) {
         s->sequential = false;
-        if (sscanf(text, "%ux%u %d %lf %lf %lf", &s->connections, &s->depth, &s->put_percent,
-                   &s->warm, &s->seconds, &s->rate) < 5)
+        if (sscanf(text, "%ux%u %d %lf %lf %lf %d", &s->connections, &s->depth, &s->put_percent,
+                   &s->warm, &s->seconds, &s->rate, &s->is_set) < 5)
             return false;
     }
     // If more than half of a slice were in flight, it would be slow to find an idle key.
@@ -537,13 +562,20 @@ static void run_text(const char *text) {
 
 static void parse_options(int count, char **arguments) {
     table = from_hex("64656661756c7400", &table_bytes);  // "default"
-    for (int option; (option = getopt(count, arguments, "p:P:H:t:k:v:r:w:D:n:")) != -1;) {
+    for (int option; (option = getopt(count, arguments, "p:c:S:sP:H:t:k:v:r:w:D:n:")) != -1;) {
         char *text = optarg;
         switch (option) {
         case 'p':
             for (text = strtok(text, ","); text && port_count < PORTS_MAX; text = strtok(NULL, ","))
                 ports[port_count++] = (uint16_t)atoi(text);
             break;
+        case 'c':
+            for (text = strtok(text, ","); text && offset_count < PORTS_MAX;
+                 text = strtok(NULL, ","))
+                clock_offsets_us[offset_count++] = atoll(text);
+            break;
+        case 'S': set_fields = from_hex(text, &set_bytes); break;
+        case 's': sleeps = true; break;
         case 'P':
             for (text = strtok(text, ","); text && pid_count < PIDS_MAX; text = strtok(NULL, ","))
                 pids[pid_count++] = atoi(text);
@@ -561,8 +593,8 @@ static void parse_options(int count, char **arguments) {
     }
     if (nodes && node_bytes != key_count) die("-n: a byte for each key, please");
     if (!port_count || !hello || table_bytes != TABLE_ID_BYTES || value_bytes < 32 ||
-        optind == count) {
-        fprintf(stderr, "usage: loadgen -p PORTS -H HELLO [options] STEP ... | -\n");
+        offset_count != port_count || set_bytes != 3 || optind == count) {
+        fprintf(stderr, "usage: loadgen -p PORTS -c OFFSETS -H HELLO -S FIELDS [options] STEP...\n");
         exit(2);
     }
 }
@@ -585,6 +617,7 @@ int main(int count, char **arguments) {
     free(connections);
     free(value);
     free(hello);
+    free(set_fields);
     free(nodes);
     free(table);
     return 0;

@@ -1,1 +1,0 @@
-"""The programs of ``docs/data.md``, beside their usual forms on Redis."""

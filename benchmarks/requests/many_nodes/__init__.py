@@ -1,1 +1,0 @@
-"""The cost of one cluster of many nodes, compared with independent clusters of three."""
