@@ -9,8 +9,9 @@ from itertools import takewhile
 
 from kvorum.base.text_encoding import bare
 from kvorum.cli.framework import error_handling
+from kvorum.cli.framework.help import show_help, show_overview, summary_of, usage_line
 from kvorum.cli.framework.parser import HELP, JSON, NoSuchOption, UsageError, nearest, parse
-from kvorum.cli.framework.registry import NAMES, SUGGESTIONS, Command, find_command
+from kvorum.cli.framework.registry import NAMES, SUGGESTIONS, Command, Group, find_command
 from kvorum.cli.framework.stdio import (
     OutputLost,
     close_standard_streams,
@@ -36,9 +37,6 @@ def _run(words: Sequence[str]) -> int:
     if words and words[0] == "help":
         words = [*words[1:], "--help"]
     if not words or words[0] in HELP.options:
-        # Imported here so that commands start faster.
-        from kvorum.cli.framework.help import show_overview
-
         show_overview()
         return error_handling.OK if words else error_handling.USAGE
     if words[0] in ("--version", "version"):
@@ -65,8 +63,6 @@ def _run(words: Sequence[str]) -> int:
                 out.clear_progress()
     elif rest and rest[0] not in HELP.options:
         raise _no_such_command(name, rest[0])
-    from kvorum.cli.framework.help import show_help
-
     show_help(name)
     return error_handling.OK if rest else error_handling.USAGE
 
@@ -77,37 +73,29 @@ def _parsed(
     try:
         return parse(command, words)
     except UsageError as error:
-        from kvorum.cli.framework.help import usage_line
-
+        for option in (word.partition("=")[0] for word in takewhile("--".__ne__, words)):
+            if f"{name} {option}" in SUGGESTIONS:
+                raise _no_such_command(name, option) from None
         error.add_note(f"Usage: {usage_line(name)}")
         error.add_note(f"Run `kvorum {name} --help` for details.")
         raise
 
 
 def _no_such_command(group: str, word: str) -> UsageError:
-    if word.startswith("-"):
-        return NoSuchOption(f"{word}: options must come after the command name")
     within = f"{group} " if group else ""
     known = [name.removeprefix(within) for name in NAMES if name.startswith(within)]
     suggested = SUGGESTIONS.get(f"{within}{word}".lower(), "")
+    if word.startswith("-") and not suggested:
+        return NoSuchOption(f"{word}: options must come after the command name")
     names = [f"kvorum {name}" for name in suggested.split(", ") if name]
     use = f"; use {names[0]}" if len(names) == 1 else "; use one of these:"
     hint = use if names else nearest(word, known)
     error = UsageError(f"there is no command {within}{word}{hint}")
     for name in names:
-        error.add_note(f"{name}: {_summary_of(name)}")
+        error.add_note(f"{name}: {summary_of(find_command(name.split()[1:])[0])}")
+    within = within if isinstance(NAMES.get(group), Group) else ""
     error.add_note(f"`kvorum {within}--help` lists all commands.")
     return error
-
-
-def _summary_of(line: str) -> str:
-    _, entry = find_command(line.split()[1:])
-    assert entry is not None
-    if isinstance(entry, Command) and not entry.summary:
-        from kvorum.cli.framework.help import paragraphs_of
-
-        return paragraphs_of(entry.load())[0]
-    return entry.summary
 
 
 def _show_version() -> None:

@@ -72,9 +72,9 @@ def test_version_output_shows_the_release_and_the_build_type() -> None:
 
 
 SLOW_IMPORTS = {
-    "asyncio", "kvorum.client.async_client", "kvorum.server", "kvorum.simulator", "kvorum.storage",
-    "boto3", "psutil",
-    "lmdb", "prometheus_client", "rich", "rocksdict", "ssl", "structlog", "uvloop", "xxhash",
+    "asyncio", "boto3", "kvorum.client.async_client", "kvorum.server", "kvorum.simulator",
+    "kvorum.storage", "lmdb", "prometheus_client", "psutil", "rich", "rocksdict", "ssl",
+    "structlog", "uvloop", "xxhash",
 }  # fmt: skip
 
 
@@ -82,9 +82,9 @@ SLOW_IMPORTS = {
 @pytest.mark.parametrize(
     ("program", "unwanted"),
     [
-        ("import kvorum", SLOW_IMPORTS | {"msgspec"}),
-        ("import kvorum; kvorum.connect", SLOW_IMPORTS | {"msgspec"}),
-        ("import kvorum; kvorum.Client", SLOW_IMPORTS),
+        ("import kvorum", SLOW_IMPORTS | {"click", "msgspec"}),
+        ("import kvorum; kvorum.connect", SLOW_IMPORTS | {"click", "msgspec"}),
+        ("import kvorum; kvorum.Client", SLOW_IMPORTS | {"click"}),
         (
             "from kvorum.cli.main import run; run(['--help'])",
             SLOW_IMPORTS | {"msgspec", "kvorum.client"},
@@ -116,6 +116,15 @@ def test_help_lists_every_command_within_terminal_width(monkeypatch: pytest.Monk
         assert f"\n{panel}:\n" in output
         for name in below:
             assert f"\n  {name} " in output
+
+
+def test_help_never_breaks_the_name_of_an_option(monkeypatch: pytest.MonkeyPatch) -> None:
+    for width in range(60, 80):
+        monkeypatch.setenv("COLUMNS", str(width))
+        output = kvorum("put", "--help").out
+        assert output.count("--if-absent") == 2
+        assert not re.search(r"-$", output, re.M)
+        assert output.isascii()
 
 
 @pytest.mark.parametrize("name", registry.NAMES)
@@ -157,10 +166,12 @@ def test_typing_a_command_of_another_database_suggests_kvorum_equivalents(word: 
         ("get", "KEY is missing"),
         ("init f", "--node NAME=HOST:PORT[,cores=N][,region=R][,zone=Z][,weight=N] is required"),
         ("put k v --durability some", "none or one or quorum or all"),
+        ("get k -5", "unexpected argument '-5'"),
+        ("get k --r -1", "--r '-1': must be at least 1"),
         ("get k --r x", "must be a whole number"),
         ("get k --timeout nan", "must be a number"),
-        ("get k --r", "needs a value"),
-        ("get k --json=1", "takes no value"),
+        ("get k --r", "'--r' requires an argument"),
+        ("get k --json=1", "'--json' does not take a value"),
         ("table set t --ttl 9999999999999", "3162240000"),
         ("table create t --max-siblings 9999999999999", "10000"),
         ("table set t --max-record-bytes 9999999999999", "1073741824"),

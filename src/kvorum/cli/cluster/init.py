@@ -140,7 +140,7 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
     out.table(
         [
             "node",
-            "address",
+            "!address",
             *(["region"] if has_regions else []),
             "zone",
             ">weight",

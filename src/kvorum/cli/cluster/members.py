@@ -406,7 +406,7 @@ def _show_shares(
     current_replicas = {share.id: share.replicas for share in now.shares}
     addresses = {member.id: member.address for member in members}
     out.table(
-        ["node", "address", ">copies now", ">then", ">new here", ">size"],
+        ["node", "!address", ">copies now", ">then", ">new here", ">size"],
         [
             [
                 share.name,

@@ -27,7 +27,6 @@ from kvorum.base.text_encoding import cut_text
 from kvorum.cli.framework.stdio import (
     columns_of,
     is_terminal,
-    rendered,
     rendered_data,
     write_line,
     write_rendered,
@@ -38,9 +37,7 @@ from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
 from kvorum.status.json_views import member_name
 
-MIN_COLUMN_WIDTH: Final = 4  # A wrapped column is never narrower than this.
 COUNTED_EVERY_SECONDS: Final = 0.2
-GAP: Final = "  "
 BOLD, DIM, GREEN, YELLOW, RED = "1", "2", "32", "33", "1;31"  # ANSI style codes.
 
 
@@ -92,16 +89,20 @@ class Output:
             return
         names = [column.lstrip(">!") for column in columns]
         lines = [names, *rows] if any(names) else rows
+        if not lines:
+            return
         if is_terminal(sys.stdout):
-            widths = _column_widths(columns, lines, columns_of(sys.stdout))
+            # Imported here, because rich is slow to import and a pipe does not need it.
+            from kvorum.cli.framework.terminal_table import render_table
+
             if any(names):
                 lines = [[Styled(name, BOLD) for name in names], *rows]
-            text = "\n".join(line for cells in lines for line in _row(columns, cells, widths))
+            cells = [[(_plain(cell), _style_of(cell)) for cell in line] for line in lines]
+            text = render_table(columns, cells)
         else:
             text = "\n".join("\t".join(map(_plain, cells)) for cells in lines)
-        if lines:
-            self.clear_progress()
-            write_rendered(sys.stdout, text)
+        self.clear_progress()
+        write_rendered(sys.stdout, text)
 
     def progress(self, text: str) -> None:
         """Replace the progress line, if standard error is a terminal."""
@@ -195,74 +196,6 @@ def json_line(document: object) -> bytes:
 
 def _style_of(text: str) -> str:
     return text.style if isinstance(text, Styled) else ""
-
-
-def _column_widths(
-    columns: Sequence[str], lines: Sequence[Sequence[str]], terminal_width: int
-) -> list[int]:
-    """Return the width of each column, narrowing the widest columns until the table fits."""
-    unwrappable = [column.startswith("!") for column in columns]
-    texts = [[_plain(cell) for cell in cells] for cells in zip(*lines, strict=True)]
-    widths = [max(map(_display_width, cells)) for cells in texts]
-    words = [max(map(_display_width, " ".join(cells).split()), default=0) for cells in texts]
-    available = terminal_width - len(GAP) * (len(columns) - 1)
-    for minimum in (words, [MIN_COLUMN_WIDTH] * len(columns)):
-        while sum(widths) > available:
-            shrinkable = [
-                (width, index)
-                for index, width in enumerate(widths)
-                if width > minimum[index] and not unwrappable[index]
-            ]
-            if not shrinkable:
-                break
-            widths[max(shrinkable)[1]] -= 1
-    return widths
-
-
-def _row(columns: Sequence[str], cells: Sequence[str], widths: Sequence[int]) -> list[str]:
-    """Render one row, using as many lines as its tallest cell needs."""
-    wrapped = [_wrap(cell, width) for cell, width in zip(cells, widths, strict=True)]
-    lines = []
-    for number in range(max(map(len, wrapped))):
-        line = []
-        for column, cell, parts, width in zip(columns, cells, wrapped, widths, strict=True):
-            part = parts[number] if number < len(parts) else ""
-            space = " " * (width - _display_width(part))
-            part = rendered(sys.stdout, part, _style_of(cell))
-            line.append(space + part if column.startswith(">") else part + space)
-        lines.append(GAP.join(line).rstrip())
-    return lines
-
-
-def _wrap(text: str, width: int) -> list[str]:
-    """Wrap text to ``width``, between words if possible and otherwise within a word."""
-    lines = [""]
-    for word in _plain(text).split(" "):
-        joined = f"{lines[-1]} {word}" if lines[-1] else word
-        if _display_width(joined) <= width:
-            lines[-1] = joined
-            continue
-        if lines[-1]:
-            lines.append("")
-        for character in word:
-            if lines[-1] and _display_width(lines[-1] + character) > width:
-                lines.append("")
-            lines[-1] += character
-    return lines
-
-
-def _display_width(text: str) -> int:
-    """Return the width of the text on a terminal, in character cells."""
-    if text.isascii():
-        return len(text)
-    # Imported here because most text is ASCII.
-    from unicodedata import category, combining, east_asian_width
-
-    return sum(
-        2 if east_asian_width(character) in "WF" else not combining(character)
-        for character in text
-        if category(character) != "Cf"  # Joiners and other format characters are invisible.
-    )
 
 
 def _plain(cell: str) -> str:

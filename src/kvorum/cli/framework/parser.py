@@ -1,4 +1,4 @@
-"""Declaration and parsing of command-line arguments.
+"""Declares command-line arguments, and parses them with click.
 
 A command is a function whose parameter annotations declare its arguments and options:
 
@@ -14,17 +14,25 @@ everything after ``--``. Options may appear before, between and after positional
 names the offending text, the problem and, if possible, the likely correction.
 """
 
-import os
 import re
-from collections.abc import Callable, Collection, Container, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import islice
+from math import isfinite
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin
+
+import click
+from click.core import ParameterSource
 
 from kvorum.errors import SettingsInvalid
 
 
 class Verbatim(str):
     """An argument that came after ``--``, so that a dash in it has no special meaning."""
+
+
+class _Negative(str):
+    """A negative number without its sign, which click would mistake for an option."""
 
 
 REQUIRED: Final = object()
@@ -55,17 +63,9 @@ class Parameter(NamedTuple):
     check: Callable[[str], None] | None = None
 
     @property
-    def options(self) -> dict[str, bool]:
-        """Map each spelling of the option to a bool, which is False if it turns a flag off.
-
-        The result is empty for a positional argument.
-        """
-        names: dict[str, bool] = {}
-        for word in self.syntax.split():
-            if word.startswith("-"):
-                yes, _, no = word.rstrip(",").partition("/")
-                names |= {yes: True, no: False} if no else {yes: True}
-        return names
+    def options(self) -> list[str]:
+        """All spellings of the option, or an empty list for a positional argument."""
+        return re.findall(r"(?<![^ /])-[\w-]+", self.syntax)
 
     @property
     def choices(self) -> tuple[str, ...]:
@@ -79,13 +79,29 @@ class Parameter(NamedTuple):
         return "|".join(self.choices) if last.startswith("-") else last
 
     @property
-    def default_text(self) -> str:
-        """The default as shown in the help, or an empty string if it is missing or trivial."""
-        if self.default is REQUIRED or self.default in (None, False, ""):
-            return ""
-        if isinstance(self.default, float):
-            return f"{self.default:g}"
-        return str(self.default)
+    def label(self) -> str:
+        """The name of the parameter in error messages."""
+        return self.options[0] if self.options else self.placeholder
+
+    def for_click(self) -> click.Parameter:
+        """Return click's form of the parameter, which leaves values as they were typed."""
+        settings: dict[str, Any] = {"required": self.default is REQUIRED}
+        settings |= {"is_flag": True} if self.type is bool else {"type": click.UNPROCESSED}
+        if not self.options:
+            return click.Argument([self.name], nargs=-1 if self.is_list else 1, **settings)
+        if self.default and self.default is not REQUIRED:
+            shown = f"{self.default:g}" if isinstance(self.default, float) else self.default
+            settings |= {"default": shown, "show_default": True}
+        return click.Option(
+            [self.name, *(word for word in re.split(",? ", self.syntax) if word[0] == "-")],
+            metavar=self.placeholder,
+            help=self.help,
+            multiple=self.is_list,
+            envvar=self.variable or None,
+            show_envvar=True,
+            hidden=self.hidden,
+            **settings,
+        )
 
 
 JSON: Final = Parameter("json", bool, False, "--json", "Print the result as JSON.")
@@ -181,51 +197,21 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
     ``words`` are the arguments after the command's name. Raises ``UsageError``.
     """
     parameters = parameters_of(command)
-    options = {
-        name: (parameter, on)
-        for parameter in [*parameters, HELP]
-        for name, on in parameter.options.items()
-    }
-    values: dict[str, Any] = {}
-    positional: list[str] = []
-    rest = iter(words)
-    for word in rest:
-        if word == "--":
-            positional += map(Verbatim, rest)
-        elif word == "-" or not word.startswith("-") or _NUMBER.match(word):
-            positional.append(word)
-        else:
-            name, text = _split_option(word, options)
-            if name not in options:
-                raise _no_such_option(command, name, options)
-            parameter, on = options[name]
-            if parameter.type is bool:
-                if text is not None:
-                    raise BadParameter(f"{name} takes no value")
-                values[parameter.name] = on
-                continue
-            text = next(rest, None) if text is None else text
-            if text is None:
-                raise BadParameter(f"{name} needs a value")
-            value = _value(parameter, name, text)
-            values[parameter.name] = (
-                [*values.get(parameter.name, ()), value] if parameter.is_list else value
-            )
-    if HELP.name in values:
+    declared = [parameter.for_click() for parameter in [*parameters, HELP]]
+    for one in declared:
+        one.required = False  # Checked below, so that --help works without the other arguments.
+    parser = click.Command(None, params=declared, add_help_option=False)
+    try:
+        context = parser.make_context("", [*_for_click(words, parameters)], allow_extra_args=True)
+    except click.NoSuchOption as error:
+        raise _no_such_option(command, error.option_name) from None
+    except click.UsageError as error:
+        raise BadParameter(error.format_message()) from None
+    if context.params[HELP.name]:
         return None
-    dash_hint = _DASH_HINT if values else ""
-    for parameter in parameters:
-        if positional and not parameter.options and parameter.is_list:
-            values[parameter.name] = [
-                _value(parameter, parameter.placeholder, word) for word in positional
-            ]
-            positional = []
-        elif positional and not parameter.options:
-            values[parameter.name] = _value(parameter, parameter.placeholder, positional.pop(0))
-        elif parameter.name not in values:
-            values[parameter.name] = _default(parameter, dash_hint)
-    if positional:
-        text = f"unexpected argument {positional[0]!r}; text with spaces needs quotes"
+    values = {parameter.name: _value_in(context, parameter) for parameter in parameters}
+    if context.args:
+        text = f"unexpected argument {_as_typed(context.args[0])!r}; text with spaces needs quotes"
         if any("--table" in parameter.options for parameter in parameters):
             text += ", and a table is selected with --table"
         raise UsageError(text)
@@ -234,18 +220,33 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
     return values
 
 
-def _split_option(word: str, options: Container[str]) -> tuple[str, str | None]:
-    """Split a word such as ``--table=t`` or ``-tt`` into the option name and its value, if any."""
-    name, equals, text = word.partition("=")
-    # Treat -table as a misspelling of --table, not as -t with the value "able".
-    if name.startswith("--") or f"-{name}" in options:
-        return name, text if equals else None
-    return word[:2], word[2:].removeprefix("=") or None
+def _for_click(words: Sequence[str], parameters: list[Parameter]) -> Iterator[str]:
+    """Mark or rewrite the words that click would misread."""
+    options = {name: parameter for parameter in parameters for name in parameter.options}
+    rest = iter(words)
+    for word in rest:
+        name, _, text = word.partition("=")
+        if word == "--":
+            yield from [word, *map(Verbatim, rest)]
+        elif word in options and options[word].type is not bool:
+            yield from [word, *islice(rest, 1)]  # The next word is the value, whatever it is.
+        elif _NUMBER.match(word):
+            yield _Negative(word[1:])
+        elif name.startswith("-") and f"-{name}" in options:
+            raise click.NoSuchOption(name)  # click would read -table as -t with the value "able".
+        elif name in options and options[name].type is not bool:
+            yield from [name, text]  # click would read -t=carts as -t with the value "=carts".
+        else:
+            yield word
 
 
-def _no_such_option(
-    command: Callable[..., object], name: str, options: Collection[str]
-) -> NoSuchOption:
+def _as_typed(word: str) -> str:
+    return f"-{word}" if isinstance(word, _Negative) else word
+
+
+def _no_such_option(command: Callable[..., object], name: str) -> NoSuchOption:
+    parameters = parameters_of(command)
+    options = [option for parameter in [*parameters, HELP] for option in parameter.options]
     if name in _permanent_options(command):
         return NoSuchOption(
             f"{name} cannot be changed, because the type of a table is permanent. Create another "
@@ -255,7 +256,7 @@ def _no_such_option(
     if "complete" in name and "incomplete" not in name:
         # The similar spelling would suggest the opposite of what the user wants.
         options = [option for option in options if "incomplete" not in option]
-    dash_hint = "" if all(parameter.options for parameter in parameters_of(command)) else _DASH_HINT
+    dash_hint = "" if all(parameter.options for parameter in parameters) else _DASH_HINT
     return NoSuchOption(f"there is no option {name}{nearest(name, options) or dash_hint}")
 
 
@@ -280,17 +281,24 @@ def nearest(word: str, known: Collection[str]) -> str:
     return f"; did you mean {' or '.join(close)}?" if close else ""
 
 
-def _default(parameter: Parameter, dash_hint: str) -> Any:
-    variable = parameter.variable
-    if variable and (text := os.environ.get(variable)):
-        return _value(parameter, variable, text)
-    if parameter.default is not REQUIRED:
-        return parameter.default
-    if parameter.options:
-        raise MissingParameter(
-            f"{next(iter(parameter.options))} {parameter.placeholder} is required"
-        )
-    raise MissingParameter(f"{parameter.placeholder} is missing{dash_hint}")
+def _value_in(context: click.Context, parameter: Parameter) -> Any:
+    """Return the converted value of a parameter, or its default if it was not given."""
+    given, source = context.params[parameter.name], context.get_parameter_source(parameter.name)
+    if source is ParameterSource.DEFAULT or given in (None, ()):
+        if parameter.default is not REQUIRED:
+            return parameter.default
+        if parameter.options:
+            raise MissingParameter(f"{parameter.label} {parameter.placeholder} is required")
+        # An option that was given may have been meant as the argument.
+        sources = map(context.get_parameter_source, context.params)
+        hint = _DASH_HINT if ParameterSource.COMMANDLINE in sources else ""
+        raise MissingParameter(f"{parameter.label} is missing{hint}")
+    if parameter.type is bool:
+        return given
+    name = parameter.variable if source is ParameterSource.ENVIRONMENT else parameter.label
+    if parameter.is_list:
+        return [_value(parameter, name, _as_typed(word)) for word in given]
+    return _value(parameter, name, _as_typed(given))
 
 
 def _value(parameter: Parameter, name: str, text: str) -> Any:
@@ -310,9 +318,7 @@ def _value(parameter: Parameter, name: str, text: str) -> Any:
 def _number(parameter: Parameter, text: str) -> float:
     try:
         number: float = parameter.type(text)
-        # Reject infinity and NaN. Subtracting a finite number from itself gives 0, but these two
-        # give NaN, which counts as true.
-        if number - number:
+        if parameter.type is float and not isfinite(number):
             raise ValueError
     except ValueError:
         raise ValueError(f"must be a {'whole ' if parameter.type is int else ''}number") from None

@@ -73,6 +73,22 @@ def test_addresses_are_never_wrapped(
     assert max(map(len, text.splitlines())) <= max(width, 72)
 
 
+@pytest.mark.parametrize("term", ["xterm", "dumb"])
+@pytest.mark.parametrize(
+    "text", ["[bold]x[/bold]", "[/]", ":smile:", "[::1]:7401", "a\\[b]", "\x1b[2J", "x" * 150]
+)
+def test_table_shows_text_literally_and_styles_only_what_the_command_styled(
+    text: str, term: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    for name, value in {"FORCE_COLOR": "1", "TERM": term, "COLUMNS": "200"}.items():
+        monkeypatch.setenv(name, value)
+    out.table(["", "", ""], [[text, "", Styled("down", RED)]])
+    state = "down" if term == "dumb" else "\x1b[1;31mdown\x1b[0m"
+    literal = text.replace("\x1b", r"\x1b")
+    assert capsys.readouterr().out == f"{literal}    {state}\n"
+
+
 def test_colors_are_used_only_on_terminals(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
