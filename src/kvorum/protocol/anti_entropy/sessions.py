@@ -328,7 +328,8 @@ class AntiEntropy(Task):
             members += shared.ring.keepers(partition)
         if role == ReplicaRole.OWNER:
             members += self.counterparts(partition)
-        return tuple([member for member in members if member != shared.me])
+        # After a region has canceled its leave, its nodes are both former owners and counterparts.
+        return tuple([member for member in dict.fromkeys(members) if member != shared.me])
 
     def counterparts(self, partition: int) -> tuple[int, ...]:
         """Return the owners in other regions that are at this node's preference list position.
