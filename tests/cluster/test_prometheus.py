@@ -114,7 +114,7 @@ def test_prometheus_follows_the_members_over_tls_and_raises_an_alert(tmp_path: P
                 expected = f"{cluster.processes['c'].admin} is unreachable"
                 wait_until(lambda: expected in summaries(), "the alert does not become pending")
                 assert machines() == set("abcd"), "a dead machine keeps its name"
-                remove = [*KVORUM, "remove", "c", "--lost", "--yes"]
+                remove = [*KVORUM, "remove", "c", "--lost"]
                 subprocess.run(remove, env=environment, check=True)
                 wait_until(lambda: machines() == set("abd"), "the removed machine is not forgotten")
                 wait_until(lambda: expected not in summaries(), "the alert does not end")

@@ -393,10 +393,6 @@ def use_regions_and_retention(shell: CommandLine, ask: Any) -> None:
     for words in (
         ("up", "--regions", "eu,us", "--cut", "us", "--heal"),
         ("serve", "--region", "us"),
-        ("leave", "--region", "us"),
-        ("remove", "--region", "us", "--lost", "--incomplete", "--yes"),
-        ("topology", "home", "us"),
-        ("topology", "recover", "--without-region", "us", "--incomplete"),
         ("simulate", "--regions"),
         ("evaluate", "--nodes", "10", "--regions", "2"),
         ("watch", "--name", "billing", "--anew"),

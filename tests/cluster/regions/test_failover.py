@@ -152,7 +152,7 @@ def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag(
         with cluster.connect("d") as client:
             known_until, us = replicated_until(client)
         assert 0 <= us.last_lag_us <= us.behind_us, "the surviving region knows its lag"
-        failover = ("remove", "--region", "home", "--lost", "--yes")
+        failover = ("region", "failover", "us", "--yes")
         result = typed(*failover, "--nodes", cluster.processes["d"].address)
         assert result.code == 0, result.err
 

@@ -10,7 +10,7 @@ from tests.support.processes.cluster import ON_DISK, running_cluster
 from tests.support.waiting import wait_until
 
 
-def test_old_primary_region_cannot_remove_the_new_one_after_a_failover() -> None:
+def test_old_primary_region_continues_after_a_failover_only_if_it_is_split_off() -> None:
     with running_cluster(1, ON_DISK, partitions=16) as cluster:
 
         def run_at(node: str, command: str) -> CommandResult:
@@ -22,6 +22,7 @@ def test_old_primary_region_cannot_remove_the_new_one_after_a_failover() -> None
 
         cluster.add_node("b", Address("127.0.0.1", *free_ports(1)), NodePorts(), region="us")
         wait_until(lambda: states_at("b") == {"home": "up", "us": "up"}, "us does not catch up")
+        assert run_at("a", "put cart book").code == 0
         cluster.kill("a")
         result = run_at("b", "region failover us --yes")
         assert result.code == 0, result.err
@@ -30,7 +31,15 @@ def test_old_primary_region_cannot_remove_the_new_one_after_a_failover() -> None
 
         cluster.processes["a"].start()
         wait_until(lambda: states_at("a").get("home") == "fenced", "the old primary is not fenced")
+        assert run_at("b", "region split home --yes").code == 1
         cluster.kill("b")
         result = run_at("a", "region remove us --yes")
         assert result.code == 1
         assert "its nodes are fenced" in result.err
+
+        assert run_at("a", "get cart").code == 1
+        assert run_at("a", "region split home").code == 2, "it asks for confirmation"
+        result = run_at("a", "region split home --yes")
+        assert result.code == 0, result.err
+        wait_until(lambda: run_at("a", "get cart").out == "book\n", "home serves no requests")
+        assert list(states_at("a")) == ["home"]

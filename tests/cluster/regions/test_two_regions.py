@@ -14,9 +14,9 @@ KEYS = [f"k{number}" for number in range(40)]
 INVALID_COMMANDS = (
     (("up", "--cut", "asia"), "no region asia", "eu, us"),
     (("up", "--cut", "eu,us"), "--cut", "all regions"),
-    (("leave", "--region", "asia"), "no region asia", "eu, us"),
-    (("leave", "--region", "us", "--undo"), "us is not leaving"),
-    (("leave", "c", "--region", "us"), "specify either a node name or --region"),
+    (("region", "remove", "asia"), "no region 'asia'", "eu, us"),
+    (("region", "remove", "us", "--undo"), "us is not leaving"),
+    (("leave", "c", "--region", "us"), "kvorum region remove"),
 )
 
 
@@ -61,10 +61,10 @@ def test_regions_converge_after_a_network_partition_and_one_can_leave(tmp_path: 
             wait_until(lambda: tags(eu) == tags(us) == merged, "the regions are not equal")
         code, output = run_command("backup", str(tmp_path / "backups"))
         assert (code, f"{len(KEYS)} records in" in output) == (0, True), output
-        code, output = run_command("leave", "--region", "us")
+        code, output = run_command("region", "remove", "us")
         assert (code, "us has left" in output) == (0, True)
         with kvorum.connect(eu_node) as eu:
             assert [member.name for member in eu.learn_topology().members] == ["a", "b"]
             assert tags(eu) == merged
-        code, output = run_command("leave", "--region", "eu")
-        assert (code, "eu is the last region" in output) == (1, True)
+        code, output = run_command("region", "remove", "eu")
+        assert (code, "eu is the only region" in output) == (1, True)

@@ -135,9 +135,10 @@ _CASES = [
     # Without replicas to move, this only reads the topology. ``SpreadQuery`` has its own case.
     _command("spread", Need.LOGIN),
     _command("leave", Need.CLUSTER, "a", **EARLY),
-    _command("remove", Need.CLUSTER, "a --yes", **EARLY),
+    _command("remove", Need.CLUSTER, "a", **EARLY),
     _command("region promote", Need.CLUSTER, "west", **EARLY),
     _command("region failover", Need.CLUSTER, "west --yes", **EARLY),
     _command("region remove", Need.CLUSTER, "west --yes", **EARLY),
+    _command("region split", Need.CLUSTER, "west --yes", **EARLY),
 ]
 CASES = {name: case for cases in _CASES for name, case in cases.items()}

@@ -50,7 +50,7 @@ NEVER_PARTIAL = {
         "leave, spread, set-node, region promote"
     ),
     "loses data by its nature, and asks for confirmation": (
-        "remove, region failover, region remove, topology"
+        "remove, region failover, region remove, region split, topology"
     ),
 }
 OTHERS = (

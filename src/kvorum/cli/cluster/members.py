@@ -5,26 +5,19 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 
 from kvorum.base.retry import retry_transient
-from kvorum.cli.cluster.member_selection import (
-    kind_of,
-    members_named,
-    members_to_remove,
-    subject_keys,
-)
+from kvorum.cli.cluster.member_selection import members_named, members_to_remove, subject_keys
 from kvorum.cli.cluster.node_statuses import statuses_of, tables_of
-from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
 from kvorum.cli.cluster.removal_checks import (
     check_removal,
     machine_shortage,
     refuse_leave,
     with_state,
 )
-from kvorum.cli.cluster.remove_region import Incomplete, declare_lost_and_report
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,
@@ -39,15 +32,8 @@ from kvorum.client.arguments import MemberAction
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, SettingsInvalid
-from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.transitions import choose_voters, next_member_id
-from kvorum.model.cluster.regions import (
-    primary_region_of,
-    rearrange_regions,
-    region_from_text,
-    region_name,
-    views_of,
-)
+from kvorum.model.cluster.regions import rearrange_regions, region_name, views_of
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.model.cluster.topology_history import is_step, last_state
 from kvorum.model.placement.machine_spread import plans_by_machine
@@ -85,6 +71,10 @@ FewerCopies = Annotated[
         "the remaining nodes keep their data only in memory."
     ),
 ]
+Undo = Annotated[bool, "--undo", "Cancel a removal that is in progress, so that the nodes stay."]
+NoWait = Annotated[
+    bool, "--no-wait", "Return at once instead of waiting until the removal is complete."
+]
 IgnoreDiskSpace = Annotated[
     bool,
     "--ignore-disk-space",
@@ -93,82 +83,66 @@ IgnoreDiskSpace = Annotated[
 
 
 def leave(
-    first: Annotated[str, "NAME", "The name of a node or machine."] = "",
+    first: Annotated[str, "NAME", "The name of a node or machine."],
     more: Annotated[list[str] | None, "MORE...", "More nodes or machines."] = None,
-    region: Annotated[
-        str, "--region NAME", "Remove all nodes of this region, and the region itself."
-    ] = "",
-    undo: Annotated[
-        bool, "--undo", "Cancel a removal that is in progress, so that the node or region stays."
-    ] = False,
+    undo: Undo = False,
     fewer_copies: FewerCopies = False,
-    no_wait: Annotated[
-        bool, "--no-wait", "Return at once instead of waiting until the removal is complete."
-    ] = False,
+    no_wait: NoWait = False,
     ignore_disk_space: IgnoreDiskSpace = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Remove a running node, machine or region from the cluster, without losing data.
+    """Remove a running node or machine from the cluster, without losing data.
 
     Each node keeps serving requests until it has handed over all of its replicas, and then exits.
     Ctrl-C stops this command but not the removal. To cancel the removal, use --undo.
 
     If a node has the same name as its machine, give the machine's host or the node's HOST:PORT.
     """
-    names = [first, *(more or ())] if first or more else []
-    if bool(names) == bool(region) or not all(names):
-        raise SettingsInvalid("specify either a node name or --region NAME")
-    target = region or " ".join(names)
+    names = [first, *(more or ())]
+    if not all(names):
+        raise SettingsInvalid("the name of a node or machine cannot be empty")
+    target = " ".join(names)
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
         topology = client.learn_topology()
-        if region:
-            kind, members, changed = "region", _members_in(topology, region), [region]
-            refuse_region_leave(topology, region, undo)
-        else:
-            members = (members_named if undo else members_to_remove)(topology, names)
-            kind = kind_of(topology, names)
-            pending = refuse_leave(topology, members, target, undo, fewer_copies)
-            changed = [member.name for member in pending]
-            if not undo:
-                if not ignore_disk_space:
-                    check_disk_space(topology, statuses_of(client), target, changed)
-                _warn_of_too_few_nodes(client, topology, pending, target)
+        members = (members_named if undo else members_to_remove)(topology, names)
+        pending = refuse_leave(topology, members, target, undo, fewer_copies)
+        changed = [member.name for member in pending]
+        if not undo:
+            if not ignore_disk_space:
+                check_disk_space(topology, statuses_of(client), target, changed)
+            _warn_of_too_few_nodes(client, topology, pending, target)
         action: MemberAction = "stay" if undo else "leave"
-        epoch = max(
-            client.change_member(name, action, fewer_copies=fewer_copies, of_region=bool(region))
-            for name in changed
-        )
+        epoch = max(client.change_member(one, action, fewer_copies=fewer_copies) for one in changed)
         if not undo and not no_wait:
             leaving = [member.name for member in members if member.state != "lost"]
-            watch_leave(client, target, kind, epoch, leaving)
-        affected = [member.name for member in members]
-        subject = {kind: target} if region else subject_keys(topology, names)
-        out.json({**subject, "nodes": affected, "epoch": epoch, "leaves": not undo})
-        for name in names or [region]:
-            if undo:
-                out.line(f"{name} stays in the cluster")
-            elif no_wait:
-                out.line(f"{name} is leaving; `kvorum status` shows the progress")
-            else:
-                out.line(f"{name} has left the cluster and handed over all of its data")
+            watch_leave(client, target, "kvorum leave", epoch, leaving)
+    affected = [member.name for member in members]
+    out.json(
+        {**subject_keys(topology, names), "nodes": affected, "epoch": epoch, "leaves": not undo}
+    )
+    for name in names:
+        out.line(f"{name} {leave_outcome(undo, no_wait)}")
 
 
-def watch_leave(
-    client: Client, name: str, kind: str, epoch: int, nodes: Sequence[str] = ()
-) -> None:
-    """Show progress until the node, machine or region (as ``kind`` says) has left the cluster.
+def leave_outcome(undo: bool, no_wait: bool) -> str:
+    """Return what to say after the name of the node, machine or region that was told to leave."""
+    if undo:
+        return "stays in the cluster"
+    if no_wait:
+        return "is leaving; `kvorum status` shows the progress"
+    return "has left the cluster and handed over all of its data"
 
-    ``epoch`` is that of the topology in which it began to leave. ``nodes`` has a machine's nodes.
+
+def watch_leave(client: Client, name: str, command: str, epoch: int, nodes: list[str]) -> None:
+    """Show progress until the ``nodes`` of a machine or region, or a single node, have left.
+
+    ``epoch`` is that of the topology in which ``command`` told them to leave.
     """
-    names = list(nodes) or [name]
-    if kind == "region":
-        names = [member.name for member in _members_in(client.topology, name)]
-    undo = f"kvorum leave {'--region ' if kind == 'region' else ''}{name} --undo"
     out.note(
         f"{name} is leaving: {moves_ahead(client)}. Ctrl-C stops this command but not the "
-        f"removal; to cancel the removal, run `{undo}`"
+        f"removal; to cancel the removal, run `{command} {name} --undo`"
     )
-    watch_moves(client, lambda topology: have_left(topology, names, epoch))
+    watch_moves(client, lambda topology: have_left(topology, nodes, epoch))
 
 
 def have_left(topology: Topology, names: list[str], epoch: int) -> bool:
@@ -192,28 +166,6 @@ def have_left(topology: Topology, names: list[str], epoch: int) -> bool:
                 "`kvorum topology --history` shows when"
             )
     return not any(map(topology.named, names))
-
-
-def _members_in(topology: Topology, region: str) -> list[Member]:
-    return [member for member in topology.members if member.region == region_from_text(region)]
-
-
-def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
-    """Raise if the region cannot leave. With ``undo``, raise if the region is not leaving."""
-    members = _members_in(topology, region)
-    known = dict.fromkeys(region_name(member.region) for member in topology.members)
-    if not members:
-        raise BadRequest(f"there is no region {region}; the regions are {', '.join(known)}")
-    is_leaving = all(member.state for member in members)
-    if undo and not any(member.state for member in members):
-        raise BadRequest(f"{region} is not leaving")
-    if not undo and is_leaving:
-        raise BadRequest(
-            f"{region} is already leaving. `kvorum status` shows the progress, and `kvorum leave "
-            f"--region {region} --undo` cancels the removal"
-        )
-    if not undo and len(topology.regions) == 1:
-        raise BadRequest(f"{region} is the last region, so it cannot leave")
 
 
 def moves_ahead(client: Client) -> str:
@@ -255,42 +207,22 @@ def watch_moves(
 
 
 def remove(
-    name: Annotated[str, "NAME", "The name of the dead node or machine."] = "",
-    region: Annotated[
-        str, "--region REGION", "Declare this whole region lost, instead of one node."
-    ] = "",
+    name: Annotated[str, "NAME", "The name of the dead node or machine."],
     lost: Annotated[
-        bool,
-        "--lost",
-        "Confirm that the node's disk (or, with --region, the whole region) is permanently "
-        "lost. This option is required.",
+        bool, "--lost", "Confirm that the node's disk is permanently lost. This option is required."
     ] = False,
     fewer_copies: FewerCopies = False,
-    incomplete: Incomplete = False,
-    yes: Annotated[bool, "--yes", "With --region: do not ask for confirmation."] = False,
     ignore_disk_space: IgnoreDiskSpace = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Force-remove a dead node, machine or region. Data stored only there is lost.
+    """Force-remove a dead node or machine. Data stored only there is lost.
 
     If the node can still start, use 'kvorum leave' instead, which loses nothing. After the removal,
     the remaining nodes re-create the missing replicas and no longer wait for the removed node.
-
-    Nodes of a removed region that come back are fenced: they keep their data, but refuse all
-    requests. 'kvorum region --help' lists the dedicated commands for regions.
+    For a whole region, use 'kvorum region'.
     """
-    if bool(name) == bool(region):
-        raise SettingsInvalid("specify either a node name or --region REGION")
-    if region:
-        if not lost:
-            raise SettingsInvalid(
-                f"this command loses the writes that {region} has not replicated. If the region "
-                f"can still run, use `kvorum leave --region {region}`. If it is permanently "
-                f"lost, run `kvorum remove --region {region} --lost`"
-            )
-        with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
-            declare_lost_and_report(client, [region], yes, incomplete)
-        return
+    if not name:
+        raise SettingsInvalid("the name of a node or machine cannot be empty")
     if not lost:
         raise SettingsInvalid(
             f"this command loses data that is stored only on {name}. If the node can still "
@@ -442,25 +374,16 @@ def _with_members(topology: Topology, members: tuple[Member, ...]) -> Topology:
 
 def topology(
     action: Annotated[
-        str | None,
-        "recover|home",
-        "The action. 'recover' lets the cluster continue after most voters (the nodes that "
-        "agree on membership changes) are lost. 'home' changes the primary region.",
-    ] = None,
-    region: Annotated[
-        str | None, "REGION", "For the action 'home': the new primary region."
+        Literal["recover"] | None,
+        "recover",
+        "Let the cluster continue after most voters (the nodes that agree on membership changes) "
+        "are lost.",
     ] = None,
     without: Annotated[
         str,
         "--without NAME,...",
         "For the action 'recover': declare these nodes or machines permanently lost.",
     ] = "",
-    without_region: Annotated[
-        str,
-        "--without-region REGION,...",
-        "For the action 'recover': declare these regions permanently lost.",
-    ] = "",
-    incomplete: Incomplete = False,
     yes: Yes = False,
     file: Annotated[Path | None, "--write FILE", "Write the current topology to this file."] = None,
     history: Annotated[
@@ -473,29 +396,9 @@ def topology(
     Voters are the nodes that agree on topology changes, and every change needs a majority of them.
     If most voters or their disks are permanently lost, 'kvorum topology recover' continues without
     their votes. Topology changes that only the lost voters knew about are lost.
-
-    With --without-region, recover declares whole regions lost, which loses the writes that they had
-    not yet replicated. Warning: if you run it against fenced nodes (those of a region that was
-    itself declared lost), it splits the cluster permanently into two clusters. For a failover,
-    prefer 'kvorum region failover'.
-
-    'kvorum topology home REGION' makes REGION the primary region, like 'kvorum region promote'. All
-    tables remain available. Ctrl-C stops the command but not the change; to cancel the change, name
-    the current primary region.
+    If a whole region is lost, use 'kvorum region' instead.
     """
-    _check_action(action, region)
-    if without and without_region:
-        raise SettingsInvalid(
-            "--without and --without-region cannot be combined; run one command for each"
-        )
     with connect_to(nodes) as client:
-        if region is not None:
-            _move_home(client, region)
-            return
-        if action == "recover" and without_region:
-            regions = [region for region in without_region.split(",") if region]
-            declare_lost_and_report(client, regions, yes, incomplete)
-            return
         if action == "recover":
             typed = [name for name in without.split(",") if name]
             lost = [member.name for member in members_to_remove(client.learn_topology(), typed)]
@@ -523,53 +426,6 @@ def topology(
         _show_history(document)
     else:
         _show_topology(document)
-
-
-def _check_action(action: str | None, region: str | None) -> None:
-    if action not in (None, "recover", "home"):
-        raise BadRequest(f"unknown action {action!r}; the actions are `recover` and `home REGION`")
-    if (action == "home") != (region is not None):
-        raise BadRequest(
-            "the action 'home' needs a region, and no other action accepts one. Use: kvorum "
-            "topology home REGION"
-        )
-
-
-def _move_home(client: Client, region: str) -> None:
-    """Run ``kvorum topology home``. The JSON result is printed even if the change is canceled."""
-    epoch, primary = _request_primary_region(client, region)
-    out.json({"home": primary, "epoch": epoch})
-    _check_not_canceled(region, primary)
-    out.line(f"ok: {region} is now the primary region")
-
-
-def move_primary_region(client: Client, region: str) -> int:
-    """Make ``region`` the primary region, and wait until the change is complete.
-
-    Returns the epoch (version number) of the topology in which the change was requested.
-    """
-    epoch, primary = _request_primary_region(client, region)
-    _check_not_canceled(region, primary)
-    return epoch
-
-
-def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
-    """Request a change of the primary region, and wait until it completes or is canceled.
-
-    Returns the epoch (version number) of the topology in which the change was requested, and the
-    region that is the primary afterwards.
-    """
-    epoch = client.change_member(region, "home")
-    watch_moves(client, lambda topology: not is_promoting(topology), promotion_progress_text)
-    topology = client.learn_topology()
-    return epoch, region_name(primary_region_of(topology.members, topology.voters))
-
-
-def _check_not_canceled(requested: str, primary: str) -> None:
-    if primary != requested:
-        raise BadRequest(
-            f"the change was canceled by another command; the primary region is {primary}"
-        )
 
 
 def _show_history(document: Topology) -> None:

@@ -1,9 +1,10 @@
-"""The ``kvorum region`` commands: list, promote, failover and remove."""
+"""The ``kvorum region`` commands: list, promote, failover, remove and split."""
 
+from collections.abc import Collection
 from typing import Annotated
 
-from kvorum.cli.cluster.members import move_primary_region, refuse_region_leave, watch_leave
-from kvorum.cli.cluster.remove_region import Incomplete, atomic_lag_note, declare_lost, lag_text
+from kvorum.cli.cluster.members import NoWait, Undo, leave_outcome, watch_leave, watch_moves
+from kvorum.cli.cluster.region_loss import Incomplete, atomic_lag_note, declare_lost, lag_text
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,
@@ -20,6 +21,12 @@ from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.status.regions import Region, regions_of
+
+AlsoLost = Annotated[
+    list[str] | None,
+    "--also-lost REGION",
+    "Another unreachable secondary region to declare lost at the same time. Can be repeated.",
+]
 
 
 class RegionSurvey:
@@ -180,17 +187,51 @@ def promote(
                 "data. Wait until it is back. If it is lost, use `kvorum region failover "
                 f"{name}`, which can lose recent writes"
             )
-        epoch = move_primary_region(client, name)
+        epoch = _move_primary_region(client, name)
     out.json({"primary": name, "epoch": epoch})
     out.line(f"ok: {name} is now the primary region")
 
 
-def _check_can_be_primary(survey: RegionSurvey, name: str) -> None:
+def _move_primary_region(client: Client, region: str) -> int:
+    """Make ``region`` the primary region, and wait until the change is complete.
+
+    Returns the epoch (version number) of the topology in which the change was requested.
+    """
+    epoch = client.change_member(region, "home")
+    watch_moves(client, lambda topology: not is_promoting(topology), _promotion_progress_text)
+    topology = client.learn_topology()
+    primary = region_name(primary_region_of(topology.members, topology.voters))
+    if primary != region:
+        raise BadRequest(
+            f"the change was canceled by another command; the primary region is {primary}"
+        )
+    return epoch
+
+
+def _promotion_progress_text(topology: Topology, statuses: Statuses) -> str:
+    """Describe the progress of a change of the primary region, or return "" if none is running."""
+    change = topology.home_change
+    if change is None or change.next is None:
+        return ""
+    answers = answers_in(statuses)
+    nodes = [node.name for node in topology.members if node.region == change.next]
+    name = region_name(change.next)
+    unreachable = [node for node in nodes if node not in answers]
+    if unreachable:
+        return f"moving atomic tables to {name}: waiting for {', '.join(unreachable)} (unreachable)"
+    owned = sum(answers[node].partitions_owned for node in nodes)
+    lagging = sum(answers[node].logs_behind for node in nodes)
+    return f"moving atomic tables to {name}: {100 * (owned - lagging) // max(owned, 1)} %"
+
+
+def _check_can_be_primary(survey: RegionSurvey, name: str, lost: Collection[str] = ()) -> None:
     survey.check_can_change(name)
-    if survey.is_leaving(name):
+    # If all staying regions are lost, the cluster cancels the removal of the others by itself.
+    staying = [region for region in survey.members if not survey.is_leaving(region)]
+    if name not in staying and any(region not in lost for region in staying):
         raise BadRequest(
             f"region {name} is leaving the cluster, so it cannot become the primary region. To "
-            f"keep it, run `kvorum leave --region {name} --undo`"
+            f"keep it, run `kvorum region remove {name} --undo`"
         )
     if not survey.reachable(name):
         raise BadRequest(
@@ -201,12 +242,7 @@ def _check_can_be_primary(survey: RegionSurvey, name: str) -> None:
 
 def failover(
     name: Annotated[str, "NAME", "The surviving region that becomes the primary region."],
-    also_lost: Annotated[
-        list[str] | None,
-        "--also-lost REGION",
-        "An unreachable secondary region to declare lost together with the primary region. Can "
-        "be repeated.",
-    ] = None,
+    also_lost: AlsoLost = None,
     incomplete: Incomplete = False,
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
@@ -227,10 +263,8 @@ def failover(
         _check_failover(survey, name, lost)
         epoch = declare_lost(client, survey.topology, survey.statuses, lost, yes, incomplete)
         epoch = _finish_failover(client, name, lost) or epoch
-    reports = {region.name: region for region in regions_of(survey.topology, survey.statuses)}
-    out.json(
-        {"primary": name, "lost": lost, "epoch": epoch, "last_lag_us": reports[name].last_lag_us}
-    )
+    lags = {one.name: one.last_lag_us for one in regions_of(survey.topology, survey.statuses)}
+    out.json({"primary": name, "lost": lost, "epoch": epoch, "last_lag_us": lags.get(name)})
     out.line(f"ok: {name} is now the primary region; declared lost: {', '.join(lost)}")
 
 
@@ -253,14 +287,19 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
             f"writes. If {survey.primary} cannot hand over its data, stop the responding nodes "
             "and run this command again"
         )
-    _check_can_be_primary(survey, name)
+    _check_can_be_primary(survey, name, lost)
+    _check_exactly_lost(survey, lost)
+
+
+def _check_exactly_lost(survey: RegionSurvey, lost: list[str]) -> None:
+    """Raise unless the ``lost`` regions are unreachable, and all other staying regions are not."""
     for region in survey.members:
         if region in lost and survey.reachable(region):
             raise BadRequest(f"region {region} is still reachable, so omit --also-lost {region}")
         if region not in lost and not survey.reachable(region) and not survey.is_leaving(region):
             raise BadRequest(
                 f"region {region} is unreachable too, and may still be working with "
-                f"{survey.primary}. Wait until {region} is back, or declare it lost as well with "
+                f"{lost[0]}. Wait until {region} is back, or declare it lost as well with "
                 f"--also-lost {region}"
             )
 
@@ -280,7 +319,7 @@ def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
             f"Declared lost: {', '.join(lost)}. The primary role is now moving to {name}. This "
             "step loses no further writes."
         )
-        return move_primary_region(client, name)
+        return _move_primary_region(client, name)
     except KvorumError as error:
         error.add_note(
             f"The cluster already continues without {' and '.join(lost)}. To finish the "
@@ -299,39 +338,54 @@ def remove(
             "nodes responds."
         ),
     ] = False,
+    also_lost: AlsoLost = None,
     incomplete: Incomplete = False,
     yes: Yes = False,
+    undo: Undo = False,
+    no_wait: NoWait = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Remove a secondary region. If the region is unreachable, this can lose writes.
 
     If all nodes of the region respond, they hand over their data and then exit, and nothing is
-    lost. Ctrl-C stops the command but not the removal. Until the nodes have exited, 'kvorum leave
-    --region NAME --undo' cancels the removal.
+    lost. Ctrl-C stops the command but not the removal. Until the nodes have exited, --undo
+    cancels the removal.
 
     If no node of the region responds, the region is declared lost, and so are the writes that it
     had not yet replicated. This cannot be undone, so the command shows the last known replication
     lag and asks for confirmation. If only some of the nodes respond, the command refuses.
     """
+    if undo and (lost or also_lost):
+        raise SettingsInvalid("a region that was declared lost stays lost, so --undo cannot help")
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
         survey = RegionSurvey(client)
-        _check_removal(survey, name, lost)
-        is_lost = not survey.reachable(name)
+        regions = list(dict.fromkeys([name, *(also_lost or [])]))
+        survey.check_can_change(*regions)
+        members = [member.name for member in survey.members[name]]
+        is_lost = not undo and not survey.reachable(name)
+        if not undo:
+            for region in regions:
+                _check_removal(survey, region, lost or bool(also_lost))
+        elif not any(member.state for member in survey.members[name]):
+            raise BadRequest(f"region {name} is not leaving")
         if is_lost:
+            _check_exactly_lost(survey, regions)
             out.note(f"No node of region {name} responds, so it cannot hand over its data.")
-            epoch = declare_lost(client, survey.topology, survey.statuses, [name], yes, incomplete)
+            epoch = declare_lost(client, survey.topology, survey.statuses, regions, yes, incomplete)
         else:
-            refuse_region_leave(survey.topology, name, undo=False)
-            epoch = client.change_member(name, "leave", of_region=True)
-            watch_leave(client, name, "region", epoch)
-    out.json({"region": name, "lost": is_lost, "epoch": epoch})
-    outcome = "was declared lost" if is_lost else "has handed over its data and left the cluster"
-    out.line(f"ok: region {name} {outcome}")
+            epoch = client.change_member(name, "stay" if undo else "leave", of_region=True)
+            if not undo and not no_wait:
+                watch_leave(client, name, "kvorum region remove", epoch, members)
+    out.json(
+        {"region": name, "nodes": members, "lost": is_lost, "leaves": not undo, "epoch": epoch}
+    )
+    outcome = "was declared lost" if is_lost else leave_outcome(undo, no_wait)
+    for region in regions:
+        out.line(f"ok: region {region} {outcome}")
 
 
 def _check_removal(survey: RegionSurvey, name: str, only_if_lost: bool) -> None:
     """Raise unless ``name`` is a secondary region that is either entirely up or entirely down."""
-    survey.check_can_change(name)
     responding, silent = survey.reachable(name), survey.unreachable(name)
     if len(survey.members) == 1:
         raise BadRequest(f"{name} is the only region, so it cannot be removed")
@@ -349,10 +403,46 @@ def _check_removal(survey: RegionSurvey, name: str, only_if_lost: bool) -> None:
         )
     if responding and only_if_lost:
         raise BadRequest(
-            f"region {name} is still reachable. Omit --lost to remove it without losing writes"
+            f"region {name} is still reachable. Omit --lost and --also-lost to remove it without "
+            "losing writes"
         )
     if silent and survey.is_leaving(name):
         raise BadRequest(
             f"region {name} became unreachable while it was leaving. To declare it lost, run "
-            f"`kvorum leave --region {name} --undo`, and then repeat this command"
+            f"`kvorum region remove {name} --undo`, and then repeat this command"
         )
+    if survey.is_leaving(name):
+        raise BadRequest(
+            f"region {name} is already leaving. `kvorum status` shows the progress, and `kvorum "
+            f"region remove {name} --undo` cancels the removal"
+        )
+
+
+def split(
+    name: Annotated[str, "NAME", "The fenced region."],
+    incomplete: Incomplete = False,
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Run a fenced region as a separate cluster, which can never be merged with the other again.
+
+    A region is fenced after the other regions have declared it lost. Use this command to export the
+    writes that only the fenced region has. Its nodes then accept writes again, so keep applications
+    away from them. The other cluster is not affected.
+
+    First block all traffic to the surviving regions, and point --nodes at the fenced region.
+    """
+    with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=name) as client:
+        survey = RegionSurvey(client)
+        staying = map(region_name, survey.topology.regions)
+        others = [region for region in staying if not survey.is_fenced(region)]
+        if name not in survey.members or not survey.is_fenced(name):
+            raise BadRequest(
+                f"no node of region {name} reports that it is fenced. Block all traffic to the "
+                f"surviving regions, and point --nodes at a node of {name}"
+            )
+        if not others:
+            raise BadRequest(f"{name} knows of no other region that it could continue without")
+        epoch = declare_lost(client, survey.topology, survey.statuses, others, yes, incomplete)
+    out.json({"region": name, "lost": others, "epoch": epoch})
+    out.line(f"ok: {name} now runs as a separate cluster, without {' and '.join(others)}")

@@ -261,11 +261,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "leave": Command(
             "kvorum.cli.cluster.members:leave",
-            "Remove a running node, machine or region from the cluster, without losing data.",
+            "Remove a running node or machine from the cluster, without losing data.",
         ),
         "remove": Command(
             "kvorum.cli.cluster.members:remove",
-            "Force-remove a dead node, machine or region. Data stored only there is lost.",
+            "Force-remove a dead node or machine. Data stored only there is lost.",
         ),
         "set-node": Command(
             "kvorum.cli.cluster.set_node:set_node",
@@ -285,6 +285,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "promote": "kvorum.cli.cluster.regions:promote",
                 "failover": "kvorum.cli.cluster.regions:failover",
                 "remove": "kvorum.cli.cluster.regions:remove",
+                "split": "kvorum.cli.cluster.regions:split",
             },
             "Manage regions",
         ),
@@ -357,7 +358,7 @@ def find_command(words: Sequence[str]) -> tuple[str, Command | Group | None]:
     return "", None
 
 
-# Command names from other databases and tools, mapped to the kvorum commands to suggest instead.
+# Commands that users may try, mostly from other databases, and the ones to suggest instead.
 SUGGESTIONS: Final = {
     "set": "put", "mset": "import", "put-item": "put", "hset": "add", "hget": "get",
     "exists": "get", "hgetall": "get", "mget": "get", "get-item": "get", "cat": "get",
@@ -380,4 +381,7 @@ SUGGESTIONS: Final = {
     "table rm": "table drop", "table add": "table create", "table describe": "table show",
     "table info": "table show", "user create": "user add", "user delete": "user remove",
     "user rm": "user remove", "user show": "user list", "hotkeys": "top", "toppartitions": "top",
+    "leave --region": "region remove", "remove --region": "region remove, region failover",
+    "topology home": "region promote",
+    "topology --without-region": "region failover, region remove, region split",
 }  # fmt: skip

@@ -298,8 +298,8 @@ def check_removal(
         region = next(other.region for other in reachable if other.name == responding[0])
         raise BadRequest(
             f"{listed} of {regions_text(regions)} still respond{'' if responding[1:] else 's'}, so "
-            "the region is not lost. To remove it without losing data, use kvorum leave "
-            f"--region {region_name(region)}"
+            "the region is not lost. To remove it without losing data, use kvorum region "
+            f"remove {region_name(region)}"
         )
     heard = {member.region: None for member in reachable}
     silent = [region for region in present if region not in heard and region not in regions]

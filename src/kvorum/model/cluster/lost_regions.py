@@ -157,7 +157,7 @@ def fenced_operator_text(by: Topology, before: Topology, member: int) -> str:
         f"{removal_text(by, own_region)}. This node is fenced: it keeps its data but serves no "
         f"requests. The cluster continues in {regions} at {addresses}. To run "
         f"{region_name(own_region)} as a separate cluster instead, use "
-        f"kvorum topology recover --without-region {','.join(map(region_name, by.regions))}"
+        f"kvorum region split {region_name(own_region)}"
     )
 
 

@@ -76,5 +76,5 @@ def test_waiting_for_a_leave_ends_with_its_outcome(state, is_removed, error, mon
     client.statuses.return_value = statuses_with(outdated, 1, 99)
     monkeypatch.setattr(f"{leave.__module__}.POLL_INTERVAL_SECONDS", 0)
     with pytest.raises(BadRequest, match=error) if error else nullcontext():
-        watch_leave(client, "d", "node", leaving.epoch)
+        watch_leave(client, "d", "kvorum leave", leaving.epoch, ["d"])
     assert client.learn_topology.call_count == len(topologies)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from kvorum.cli import main
 from kvorum.cli.cluster import members
-from kvorum.cli.cluster.remove_region import lag_text
+from kvorum.cli.cluster.region_loss import lag_text
 from kvorum.errors import BadRequest, OutcomeUnknown
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.status.availability import atomic_outages, unavailable_tables
@@ -185,6 +185,88 @@ def test_removing_an_unreachable_region_requires_confirmation(
     assert result.out == "ok: region us was declared lost\n"
     assert "atomic" not in result.err
     assert listed("role") == {"eu": "primary"}
+
+
+def test_two_unreachable_secondary_regions_are_removed_together(
+    start_cluster: StartCluster,
+) -> None:
+    cluster = start_cluster("eu", "us", "asia")
+    assert_refused("remove us --also-lost asia --yes", "us is still reachable")
+    cluster.kill("defghi")
+    assert_refused("remove us --yes", "--also-lost asia")
+    assert_refused("remove us --also-lost eu --yes", "eu is the primary region")
+    assert kvorum("region", "remove", "us", "--also-lost", "asia", "--yes").code == 0
+    assert listed("role") == {"eu": "primary"}
+
+
+def test_undo_keeps_a_leaving_region(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("eu", "us")
+    assert_refused("remove us --undo", "us is not leaving")
+    assert_refused("remove us --undo --lost", "--undo", code=2)
+    assert "us is leaving" in kvorum("region", "remove", "us", "--no-wait").out
+    assert listed("state")["us"] == "leaving"
+    assert_refused("remove us", "already leaving", "kvorum region remove us --undo")
+    assert_refused("promote us", "kvorum region remove us --undo")
+    result = json.loads(kvorum("region", "remove", "us", "--undo", "--json").out)
+    assert (result["nodes"], result["leaves"], result["lost"]) == (["d", "e", "f"], False, False)
+    cluster.sleep(60)
+    assert listed("state") == {"eu": "up", "us": "up"}
+    cluster.kill("abc")
+    assert kvorum("region", "failover", "us", "--yes").code == 0
+    assert kvorum("get", "12A", "--table", "seats").out == "alice\n"
+
+
+def test_region_that_fails_while_it_leaves_can_be_declared_lost(
+    start_cluster: StartCluster,
+) -> None:
+    cluster = start_cluster("eu", "us")
+    assert kvorum("region", "remove", "us", "--no-wait").code == 0
+    cluster.kill("def", at_once=True)
+    assert_refused("remove us --yes", "kvorum region remove us --undo")
+    assert kvorum("region", "remove", "us", "--undo").code == 0
+    assert kvorum("region", "remove", "us", "--yes").code == 0
+    assert listed("role") == {"eu": "primary"}
+
+
+def test_failover_to_a_leaving_region_works_if_no_other_region_survives(
+    start_cluster: StartCluster,
+) -> None:
+    cluster = start_cluster("eu", "us")
+    cluster.kill("c")  # The hand-over waits for this owner.
+    assert kvorum("region", "remove", "us", "--no-wait").code == 0
+    cluster.sleep(3)
+    cluster.kill("ab")
+    assert listed("state") == {"eu": "unreachable", "us": "leaving"}
+    assert_refused("failover us --yes", "leaving", "--incomplete")
+    assert_refused("failover us --incomplete", "cannot be undone", code=2)
+    result = kvorum("region", "failover", "us", "--incomplete", "--yes")
+    assert result.code == 0, result.err
+    assert listed("role") == {"us": "primary"}
+    assert kvorum("get", "12A", "--table", "seats").out == "alice\n"
+
+
+def test_region_that_is_not_fenced_cannot_split_off(start_cluster: StartCluster) -> None:
+    start_cluster("eu", "us").cut("us")
+    assert_refused("split eu --yes", "no node of region eu", "fenced")
+    assert_refused("split asia --yes", "no node of region asia", "fenced")
+
+
+@pytest.mark.parametrize(
+    ("line", "replacement"),
+    [
+        ("leave --region us", "remove"),
+        ("leave --region=us --undo", "remove"),
+        ("remove --region us --lost --yes", "failover"),
+        ("topology home us", "promote"),
+        ("topology recover --without-region us --yes", "split"),
+    ],
+)
+def test_other_spellings_of_region_changes_fail_and_name_the_region_command(
+    line: str, replacement: str
+) -> None:
+    result = kvorum(*line.split())
+    assert (result.code, result.out) == (2, "")
+    assert_mentions(result.err, f"kvorum region {replacement}")
 
 
 def test_fenced_region_cannot_remove_the_surviving_regions(

@@ -24,8 +24,8 @@ THREE = some_topology(6, partitions=1, regions=("eu", "us", "asia"))
 ONE = some_topology(3, partitions=1)
 
 REFUSED = [
-    (TWO, ["us"], (2, 3, 4, 6), ["b, d and f", "us", "respond", "kvorum leave --region us"]),
-    (TWO, ["us"], (3, 4), ["d of us", "responds", "kvorum leave --region us"]),
+    (TWO, ["us"], (2, 3, 4, 6), ["b, d and f", "us", "respond", "kvorum region remove us"]),
+    (TWO, ["us"], (3, 4), ["d of us", "responds", "kvorum region remove us"]),
     (TWO, ["eu"], (), ["to a", "in eu", "--nodes"]),
     (TWO, ["asia"], (), ["no region 'asia'", "eu and us"]),
     (ONE, ["home"], (), ["no region 'home'", "home"]),

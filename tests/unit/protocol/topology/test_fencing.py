@@ -93,7 +93,7 @@ def test_fenced_node_refuses_requests_and_points_to_the_surviving_region(four: F
     assert_mentions(text, "lost by us", "2023-11-14 22:13 UTC", "fenced")
     assert "Connect to us at 127.0.0.1:7402, 127.0.0.1:7404" in text
     assert "recover" not in text, "applications are not told to run a destructive command"
-    advice = ("eu", "separate cluster", "kvorum topology recover --without-region us")
+    advice = ("eu", "separate cluster", "kvorum region split eu")
     assert_mentions(a.node.status(1).unwritable_reason, *advice)
     a.get()
     assert a.client.outcome() == Refusal(code, text)

@@ -1,19 +1,14 @@
-"""Declares whole regions lost, after telling the operator which writes this can lose.
-
-``kvorum region failover``, ``kvorum region remove``, ``kvorum remove --region`` and
-``kvorum topology recover --without-region`` all use this procedure.
-"""
+"""Declares whole regions lost, after telling the operator which writes this can lose."""
 
 from typing import Annotated, Final
 
 from kvorum.base.durations import CURRENT_LAG
-from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.lost_regions import regions_text
-from kvorum.model.cluster.regions import primary_region_of, region_from_text, region_name
+from kvorum.model.cluster.regions import primary_region_of, region_from_text
 from kvorum.model.cluster.topology import Topology
 from kvorum.status.json_views import duration_text
 from kvorum.status.regions import Region, regions_of
@@ -25,22 +20,6 @@ Incomplete = Annotated[
 ]
 NOTHING_CHANGED: Final = "nothing was changed"
 PRECISE_LAG_BELOW_US: Final = 60_000_000
-
-
-def declare_lost_and_report(
-    client: Client, regions: list[str], yes: bool, incomplete: bool
-) -> None:
-    """Declare the named regions lost, and print the result."""
-    topology = client.learn_topology()
-    epoch = declare_lost(client, topology, statuses_of(client), regions, yes, incomplete)
-    staying = _surviving(topology, regions)
-    members = [member for member in topology.members if member.region in staying]
-    primary = primary_region_of(members, topology.voters)
-    out.json({"regions": regions, "epoch": epoch, "home": region_name(primary)})
-    if primary == primary_region_of(topology.members, topology.voters):
-        out.line(f"ok: the cluster continues without {' and '.join(regions)}")
-    else:
-        out.line(f"ok: {region_name(primary)} is now the primary region")
 
 
 def declare_lost(
@@ -58,17 +37,14 @@ def declare_lost(
     unknown regions, the last region, and regions that it can still reach.
     """
     lost = [region_from_text(region) for region in regions]
-    names = [region_name(region) for region in _surviving(topology, regions)]
-    survivors = [region for region in regions_of(topology, statuses) if region.name in names]
-    if survivors and not incomplete:
+    survivors = [one for one in regions_of(topology, statuses) if one.name not in regions]
+    if not incomplete:
         _refuse_incomplete(topology, lost, survivors)
-    if survivors and all(region in topology.regions for region in lost):
-        warning = _loss_warning(topology, lost, survivors)
-        out.note(Styled(warning, YELLOW))
-        question = f"Declare {regions_text(lost)} lost?"
-        # With --json, the warning is not printed separately, so include it in the confirmation
-        # prompt.
-        require_consent(f"{warning}\n{question}" if out.as_json else question, yes, NOTHING_CHANGED)
+    warning = _loss_warning(topology, lost, survivors)
+    out.note(Styled(warning, YELLOW))
+    question = f"Declare {regions_text(lost)} lost?"
+    # With --json, the warning is not printed separately, so include it in the confirmation prompt.
+    require_consent(f"{warning}\n{question}" if out.as_json else question, yes, NOTHING_CHANGED)
     return client.recover_topology(regions=regions)
 
 
@@ -90,10 +66,6 @@ def atomic_lag_note(region: Region) -> str:
         f"For atomic and DynamoDB tables, the lag of {region.name} is only {lag_text(lag_us)}, and "
         f"the last known lag is {lag_text(last_us)}."
     )
-
-
-def _surviving(topology: Topology, lost_names: list[str]) -> list[str]:
-    return [region for region in topology.regions if region_name(region) not in lost_names]
 
 
 def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) -> str:
@@ -145,6 +117,11 @@ def _lag_warning(lost_names: str, survivor: Region) -> str:
 
 def _refuse_incomplete(topology: Topology, lost: list[str], survivors: list[Region]) -> None:
     """Raise unless at least one surviving region has a complete replica of every partition."""
+    if not survivors:
+        raise BadRequest(
+            "the surviving region was leaving the cluster, so it may have deleted replicas, and it "
+            "lacks later writes. To accept this loss, add --incomplete"
+        )
     best = max(survivors, key=lambda region: region.partitions_whole)
     if missing := topology.ring_size - best.partitions_whole:
         raise BadRequest(
