@@ -108,7 +108,7 @@ def test_javascript_functions_get_the_same_verdicts_as_their_python_twins(tmp_pa
 def write_example_of_manual(folder):
     """Write the files of the example, and return its command, its report and its fix."""
     section = MANUAL.read_text().partition("## With npm test")[2].partition("\n### ")[0]
-    _, *files, command, report, fix = re.findall(r"^```\w+\n(.*?)^```$", section, re.M | re.S)
+    *files, command, report, fix = re.findall(r"^```\w+\n(.*?)^```$", section, re.M | re.S)
     for text in files:
         name = re.match(r"(?://|#) (\S+)\n", text)
         (folder / (name[1] if name else "package.json")).write_text(text)
