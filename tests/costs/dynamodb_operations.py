@@ -202,6 +202,15 @@ def scan(cluster: MeteredCluster) -> None:
         assert count == ALL_ORDERS
 
 
+@section.add("Scan with a limit of 25", read(25))
+def scan_page(cluster: MeteredCluster) -> None:
+    start: dict[str, Any] = {}
+    for _ in cluster.repeat(2 * BULK_CALLS):
+        page = cluster.dynamodb("Scan", TableName="orders", Limit=25, **start)
+        start = {"ExclusiveStartKey": page["LastEvaluatedKey"]}
+        assert page["Count"] == 25
+
+
 @section.add("CreateTable", CHANGE)
 @section.add("CreateTable with a stream", CHANGE, StreamSpecification=STREAM)
 def create_table(cluster: MeteredCluster, **options: Any) -> None:

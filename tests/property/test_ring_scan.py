@@ -1,5 +1,6 @@
 """A ring scan returns each record of a table once and in order, and reads no record twice."""
 
+import random
 from bisect import bisect_left
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ from hypothesis import strategies as st
 
 from kvorum.dynamodb.operations.api_call import ApiCall
 from kvorum.dynamodb.operations.runtime import Steps
+from kvorum.dynamodb.operations.store.bulk_reads import LEADER_READS_AT_ONCE
 from kvorum.dynamodb.operations.store.table_scan import ring_segment_start, walk_ring
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
@@ -37,6 +39,7 @@ class FakeNodes:
         self.read = 0
         self.requests = 0
         self.queries = 0
+        self.rounds = 0
         ring = SimpleNamespace(
             partitions=PARTITIONS,
             replica_groups=1,
@@ -46,7 +49,7 @@ class FakeNodes:
         node = SimpleNamespace(
             ring=ring,
             records=SimpleNamespace(
-                table_stats=SimpleNamespace(of=lambda table: (local_size, local_size))
+                table_stats=SimpleNamespace(of=lambda table: (local_size, 200 * local_size))
             ),
             feature=lambda kind: SimpleNamespace(occupancy=self),
         )
@@ -82,6 +85,7 @@ class FakeNodes:
 
     def try_send_all(self, requests: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
         yield
+        self.rounds += bool(requests)
         return [request() for request in requests]
 
     def pause(self, seconds: float) -> Steps[None]:
@@ -89,7 +93,7 @@ class FakeNodes:
 
 
 def walk(
-    nodes: FakeNodes, low: bytes, high: bytes, limit: int, wants_all: bool = False
+    nodes: FakeNodes, low: bytes, high: bytes, limit: int, wants_all: bool = False, hint: int = 0
 ) -> list[bytes]:
     keys: list[bytes] = []
 
@@ -98,7 +102,9 @@ def walk(
         keys.extend(key for key, _ in read.rows)
         return len(keys) >= limit
 
-    for _ in walk_ring(cast(ApiCall, cast(Any, nodes)), OWN, low, high, take, wants_all):
+    for _ in walk_ring(
+        cast(ApiCall, cast(Any, nodes)), OWN, low, high, take, wants_all, True, hint
+    ):
         pass
     return keys
 
@@ -119,8 +125,9 @@ crowds = st.dictionaries(
     st.integers(0, 5),
     st.integers(1, 5),
     st.integers(1, 2000),
-    st.sampled_from([0, 1 << 30]),
+    st.sampled_from([0, 1000, 20_000, 1 << 30]),
     st.booleans(),
+    st.sampled_from([0, 1, 200, 1 << 40]),
 )
 def test_ring_scan_returns_each_record_once_and_in_order(
     crowds: dict[int, tuple[int, int]],
@@ -129,6 +136,7 @@ def test_ring_scan_returns_each_record_once_and_in_order(
     limit: int,
     local_size: int,
     wants_all: bool,
+    hint: int,
 ) -> None:
     records = {
         position(partition, number): OTHER if number % every else OWN
@@ -138,7 +146,7 @@ def test_ring_scan_returns_each_record_once_and_in_order(
     low, high = (ring_segment_start(min(segment + more, segments), segments) for more in (0, 1))
     expected = [key for key in sorted(records) if low <= key < high and records[key] == OWN]
     nodes = FakeNodes(records, local_size)
-    keys = walk(nodes, low, high, limit, wants_all)
+    keys = walk(nodes, low, high, limit, wants_all, hint)
     assert keys == expected[: len(keys)]
     assert len(keys) >= min(limit, len(expected))
     assert nodes.read <= len(records)
@@ -153,6 +161,20 @@ def test_page_of_a_large_table_reads_few_extra_records() -> None:
     )
     assert nodes.read < 2000
     assert nodes.queries == 0
+
+
+@pytest.mark.parametrize("count", [200, 5000, 40_000])
+@pytest.mark.parametrize("limit", [1, 10, 150])
+def test_scan_with_a_limit_usually_needs_one_round_of_reads(count: int, limit: int) -> None:
+    draw = random.Random(count)
+    records = {SPACE_RECORDS + draw.randbytes(16): OWN for _ in range(count)}
+    nodes, pages = FakeNodes(records, count), 20
+    for low in draw.sample(nodes.keys[:-limit], pages):
+        keys = walk(nodes, low + b"\0", ring_segment_start(1, 1), limit, hint=limit)
+        assert keys[:limit] == nodes.keys[nodes.keys.index(low) + 1 :][:limit]
+    # The fake nodes act as leaders, which get a limited number of reads at once.
+    assert nodes.rounds <= 1.3 * pages * -(-nodes.requests // (pages * LEADER_READS_AT_ONCE))
+    assert nodes.read <= pages * (1.5 * limit + 2 * CHUNK_RECORDS)
 
 
 @pytest.mark.parametrize(("local_size", "empty_reads"), [(3, 0), (1 << 30, 1)])

@@ -380,7 +380,14 @@ def _read_ring(call: ApiCall, page: PageBuilder, low: bytes, high: bytes) -> Ste
 
     source = page.table.id if page.index is None else page.index.id
     yield from walk_ring(
-        call, source, low, high, take, wants_all=not page.limit, from_leaders=False
+        call,
+        source,
+        low,
+        high,
+        take,
+        wants_all=not page.limit,
+        from_leaders=False,
+        limit=page.limit,
     )
     if entries is not None:
         yield from entries.finish()

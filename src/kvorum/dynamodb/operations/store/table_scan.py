@@ -4,6 +4,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import isqrt
 from typing import Final
 
 from kvorum.dynamodb.operations.api_call import ApiCall
@@ -11,7 +12,9 @@ from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.store.bulk_reads import round_factor, scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy
+from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
+from kvorum.protocol.replicas.scanner import READ_BYTES, ROWS_MAX
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
 PARTITIONS_AT_ONCE: Final = 128  # Maximum number of partitions that are read in parallel.
@@ -83,8 +86,16 @@ class _Partitions:
 
 def ring_segment_start(part: int, parts: int) -> bytes:
     """Return the first storage key of segment ``part`` when the ring is split into ``parts``."""
-    position = int.from_bytes(SPACE_RECORDS, "big") * POSITIONS + POSITIONS * part // parts
-    return position.to_bytes(1 + POSITION_BYTES, "big")
+    return _key_at(POSITIONS * part // parts)
+
+
+def _key_at(position: int) -> bytes:
+    number = int.from_bytes(SPACE_RECORDS, "big") * POSITIONS + position
+    return number.to_bytes(1 + POSITION_BYTES, "big")
+
+
+def _position_of(key: bytes) -> int:
+    return int.from_bytes(key[1 : 1 + POSITION_BYTES].ljust(POSITION_BYTES, b"\0"), "big")
 
 
 def walk_ring(
@@ -95,6 +106,7 @@ def walk_ring(
     consume: Callable[[LeaderScanResult], Steps[bool]],
     wants_all: bool = False,
     from_leaders: bool = True,
+    limit: int = 0,
 ) -> Steps[None]:
     """Pass the slices of a table between two engine keys to ``consume``, until it returns True.
 
@@ -105,6 +117,7 @@ def walk_ring(
     skipped (``features/atomic/occupancy.py``).
 
     ``wants_all`` says that ``consume`` is not expected to stop early if the table is small.
+    ``limit`` is the number of records after which ``consume`` is expected to stop, if it is known.
     ``bulk_reads.py`` explains ``from_leaders``.
     """
     if low.ljust(len(high), b"\0") >= high:
@@ -119,11 +132,25 @@ def walk_ring(
     is_sparse = local_records * groups < node.ring.partitions // 2
     partitions = _Partitions(call, table, low, high, is_sparse)
     at_once = at_once_max if wants_all and local_bytes * groups <= bytes_at_once else 1
+    splits: list[bytes] = []
+    if limit:
+        record_bytes = local_bytes // max(1, local_records) + 1
+        # Two standard deviations more than the limit make a second round of reads rare.
+        wanted = min(limit + 2 * isqrt(limit) + 1, bytes_at_once // record_bytes)
+        if is_sparse or not local_records:
+            at_once = min(limit, wanted)  # Empty partitions are skipped.
+        else:
+            at_once, splits = _reads_for(
+                node.ring, low, wanted, local_records * groups, record_bytes
+            )
+        at_once = max(1, min(at_once, at_once_max))
     rows_consumed = 0
     while True:
         parts = yield from partitions.take(at_once)
         if not parts:
             return
+        while splits:
+            _split(parts, splits.pop())
         size = 0
         while parts:
             unread = [part for part in parts if part.read is None]
@@ -138,6 +165,34 @@ def walk_ring(
                     yield from call.pause(0)  # Let other requests run.
         wanted = at_once * bytes_at_once // size
         at_once = max(1, min(wanted, at_once * GROWTH_FACTOR, at_once_max))
+
+
+def _reads_for(
+    ring: Ring, low: bytes, wanted: int, records: int, record_bytes: int
+) -> tuple[int, list[bytes]]:
+    """Plan the reads of ``wanted`` records from ``low`` on, if a table's records are evenly spread.
+
+    Return the number of partitions, and the keys at which to split them, because one read returns
+    only a limited number of records and bytes.
+    """
+    start, spacing = _position_of(low), POSITIONS // records
+    end = min(start + wanted * spacing, POSITIONS - 1)
+    count = ring.partition_of_engine_key(_key_at(end)) - ring.partition_of_engine_key(low) + 1
+    # Leave half of each read for chance, and for the records of other tables.
+    step = spacing * max(1, min(ROWS_MAX, READ_BYTES // record_bytes) // 2)
+    if step >= POSITIONS // ring.partitions:
+        return count, []
+    return count, [_key_at(start + step * (1 + number)) for number in range((end - start) // step)]
+
+
+def _split(parts: list[_PendingRange], key: bytes) -> None:
+    """Split the range that contains ``key``, if there is one."""
+    for number, part in enumerate(parts):
+        if part.start < key < part.end:
+            rest = _PendingRange((key, part.end), key, part.end)
+            part.end, part.may_be_empty, rest.may_be_empty = key, False, False
+            parts.insert(number + 1, rest)
+            return
 
 
 def _take_slice(
