@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -11,10 +12,11 @@ from hypothesis import strategies as st
 
 from kvorum.dynamodb.operations.errors import Failure
 from kvorum.dynamodb.operations.expressions.conditions import parse_condition
-from kvorum.dynamodb.operations.expressions.document_paths import parse_projection
+from kvorum.dynamodb.operations.expressions.document_paths import Projection, parse_projection
 from kvorum.dynamodb.operations.expressions.placeholders import Placeholders
 from kvorum.dynamodb.operations.expressions.updates import parse_update
 from kvorum.dynamodb.operations.schema import incremental_json
+from kvorum.dynamodb.operations.schema.item_json import split_item
 
 VALUES: dict[str, Any] = {":0": {"N": "0"}, ":1": {"N": "1"}, ":s": {"SS": ["a"]}}
 ITEM: dict[str, Any] = {"a": {"N": "0"}, "b": {"L": [{"N": "1"}]}, "c": {"M": {"a": {"N": "1"}}}}
@@ -95,16 +97,27 @@ def decode_or_none(read: Callable[[bytes], Any], text: bytes) -> Any:
     st.booleans(),
     st.integers(0, 50),
     st.sampled_from(["", " ", '"', "\\", "{", "]", ",", ":", "1", "\t", "\0", "é"]),
+    st.integers(2, 40),
 )
 def test_incremental_json_parser_agrees_with_msgspec(
-    item: Any, indent: int | None, is_ascii: bool, offset: int, typo: str
+    item: Any, indent: int | None, is_ascii: bool, offset: int, typo: str, piece_bytes: int
 ) -> None:
     text = json.dumps(item, indent=indent, ensure_ascii=is_ascii)
-    assert incremental_json.read(text.encode()) == item
     mutated = (text[:offset] + typo + text[offset + 1 :]).encode()
-    assert decode_or_none(incremental_json.read, mutated) == decode_or_none(
-        msgspec.json.decode, mutated
-    )
+    with patch.multiple(incremental_json, AT_ONCE_BYTES_MAX=0, PIECE_BYTES=piece_bytes):
+        assert incremental_json.read(text.encode()) == item
+        assert decode_or_none(incremental_json.read, mutated) == decode_or_none(
+            msgspec.json.decode, mutated
+        )
+
+
+steps = st.lists(names | st.integers(0, 2), max_size=3)
+
+
+@given(st.dictionaries(names, values), st.dictionaries(names, steps))
+def test_projection_of_json_equals_that_of_the_decoded_item(item: Any, paths: Any) -> None:
+    projection, encode = Projection([(name, *paths[name]) for name in paths]), msgspec.json.encode
+    assert encode(projection.of(split_item(encode(item)))) == encode(projection.of(item))
 
 
 @pytest.mark.parametrize("parse", [parse_condition, parse_update, parse_projection])

@@ -257,6 +257,10 @@ class NodeCall(ClientChannel):
         size = times * len(content)
         if size <= LARGE_WORK_BYTES:
             size = max(size, times * content.count(b'"') * (LARGE_WORK_BYTES // QUOTES_MAX))
+        return self.compute_bytes(size, work)
+
+    def compute_bytes(self, size: int, work: Callable[[], T]) -> Steps[T]:
+        """Like ``compute``, for work that depends on the bytes of JSON, and not on its values."""
         if size > LARGE_WORK_BYTES:
             return (yield from self.in_thread(work))
         yield from self.count_work(size)

@@ -3,9 +3,12 @@
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
+from msgspec import Raw
+
 from kvorum.dynamodb.operations.expressions.parser import ExpressionInvalid, Path, read_projection
 from kvorum.dynamodb.operations.expressions.placeholders import Placeholders, invalid_expression
 from kvorum.dynamodb.operations.schema.attribute_values import Item, Value
+from kvorum.dynamodb.operations.schema.item_json import split_value
 
 # A set of paths as a tree of attribute names and list indexes. Each path ends at an empty dict.
 Tree: TypeAlias = dict[str | int, Any]
@@ -13,7 +16,7 @@ Tree: TypeAlias = dict[str | int, Any]
 
 def value_at(item: Item, path: Path) -> Value | None:
     """Return the value at a path, if there is one."""
-    value = member({"M": item}, path[0])
+    value: Value | None = member({"M": item}, path[0])
     for part in path[1:]:
         if value is None:
             return None
@@ -21,12 +24,12 @@ def value_at(item: Item, path: Path) -> Value | None:
     return value
 
 
-def member(value: Value, part: str | int) -> Value | None:
-    """Return a member of a map or an element of a list, if there is one."""
+def member(value: Value, part: str | int) -> Any:
+    """Return a member of a map or an element of a list, or None if there is none."""
     if isinstance(part, str):
-        members: Item = value.get("M", {})
+        members: dict[str, Any] = value.get("M", {})
         return members.get(part)
-    elements: list[Value] = value.get("L", [])
+    elements: list[Any] = value.get("L", [])
     return elements[part] if part < len(elements) else None
 
 
@@ -86,16 +89,30 @@ class Projection:
         # The names of the top-level attributes that the paths start with.
         self.attributes = list(self.tree)
 
+    @property
+    def depth(self) -> int:
+        """The length of the longest path."""
+        return _depth_of(self.tree)
+
     def of(self, item: Item) -> Item:
-        """Return the selected parts of an item, nested in maps and lists as in the item."""
+        """Return the selected parts of an item, nested in maps and lists as in the item.
+
+        The attributes may be JSON (see ``split_item``). The selected parts are then JSON too.
+        """
         part = _project({"M": item}, self.tree) if self.tree else None
         members: Item = part["M"] if part else {}
         return members
 
 
-def _project(value: Value, tree: Tree) -> Value | None:
+def _depth_of(tree: Tree) -> int:
+    return 1 + max([_depth_of(child) for child in tree.values()]) if tree else 0
+
+
+def _project(value: Any, tree: Tree) -> Any:
     if not tree:
         return value
+    if isinstance(value, Raw):
+        value = split_value(value)
     selected = {}
     for step in sorted(tree) if "L" in value else tree:
         child = member(value, step)

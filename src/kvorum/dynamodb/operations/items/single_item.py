@@ -47,6 +47,7 @@ from kvorum.dynamodb.operations.schema.attribute_values import (
     checked_item,
     size_of,
 )
+from kvorum.dynamodb.operations.schema.item_json import split_item
 from kvorum.dynamodb.operations.schema.request_types import Projected, Shape
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from kvorum.dynamodb.operations.store.catalog import DynamoTable
@@ -152,16 +153,21 @@ def read_item(
     """Return the projected JSON of a stored item, and the item's size if ``is_counted``."""
     if stored is None:
         return None, 0
-    if projection is None and not is_counted:
-        return msgspec.Raw(json_of(stored)), 0
+    json, size = json_of(stored), 0
+    if is_counted:
+        size = yield from call.compute(json, partial(_size_of_stored, json))
+    if projection is not None:
+        work = partial(_projected, json, projection)
+        json = yield from call.compute_bytes(projection.depth * len(json), work)
+    return msgspec.Raw(json), size
 
-    def read() -> tuple[msgspec.Raw, int]:
-        item = decode_item(stored)
-        size = size_of(item) if is_counted else 0
-        shown = json_of(stored) if projection is None else encode(projection.of(item))
-        return msgspec.Raw(shown), size
 
-    return (yield from call.compute(stored, read))
+def _size_of_stored(json: bytes) -> int:
+    return size_of(decode_item(json))
+
+
+def _projected(json: bytes, projection: Projection) -> bytes:
+    return encode(projection.of(split_item(json)))
 
 
 def put_item(call: ApiCall) -> Steps[bytes]:

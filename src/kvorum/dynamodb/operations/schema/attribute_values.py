@@ -8,6 +8,8 @@ that ``checked`` returns. Binary content stays in Base64.
 import re
 import sys
 from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
 from kvorum.dynamodb.operations.errors import (
@@ -49,46 +51,48 @@ SETS: Final = {"SS": "S", "NS": "N", "BS": "B"}
 def typed(value: Any, depth: int = 1, name: str | None = None) -> Value:
     """Convert arbitrary JSON to an attribute value, dropping the members that DynamoDB ignores.
 
-    Raises ``Failure`` if any part of the JSON has an unexpected type.
+    The result reuses the lists and maps of the JSON, because copies would double the memory of a
+    large request. Raises ``Failure`` if any part of the JSON has an unexpected type.
     """
     if depth > DEPTH_MAX:
         raise too_deep()
     if value is None:
         detail = "" if name is None else f": {name} is null"
         raise invalid(f"The supplied Item contains a null AttributeValue{detail}")
-    result: Value = expect(value, dict, "structure")
-    if len(result) == 1 and type(result.get("N", result.get("S"))) is str:
-        return result  # Copying each number and string would double the memory of a large request.
-    result = {}
-    for kind, content in value.items():
+    result: Value = value if type(value) is dict else expect(value, dict, "structure")
+    has_ignored = False
+    for kind, content in result.items():
         if kind not in TYPES or content is None:
-            continue
-        if kind == "M":
-            members = expect(content, dict, "map").items()
-            result[kind] = {name: typed(child, depth + 1, name) for name, child in members}
-        elif kind == "L":
-            result[kind] = [typed(child, depth + 1) for child in expect(content, list, "list")]
+            has_ignored = True
+        elif kind == "M" or kind == "L":
+            is_map = kind == "M"
+            expect(content, dict if is_map else list, "map" if is_map else "list")
+            for key, child in content.items() if is_map else enumerate(content):
+                # Fast path: a call for each string and number would double the time.
+                is_single = type(child) is dict and len(child) == 1 and depth < DEPTH_MAX
+                if not (is_single and type(child.get("S") or child.get("N")) is str):
+                    content[key] = typed(child, depth + 1, str(key) if is_map else None)
         elif kind in SETS:
-            member = _binary if kind == "BS" else _text
             if None in expect(content, list, "list"):
                 raise invalid(f"{INVALID_PARAMETER}{_NULL_MEMBERS[kind]}")
-            result[kind] = [member(child) for child in content]
+            for child in content:
+                if kind == "BS" or type(child) is not str:
+                    _expect_text(child, SETS[kind])
         elif kind in ("NULL", "BOOL"):
-            result[kind] = expect(content, bool, "Boolean")
+            expect(content, bool, "Boolean")
         else:
-            result[kind] = _binary(content) if kind == "B" else _text(content)
+            _expect_text(content, kind)
+    if has_ignored:
+        return {kind: one for kind, one in result.items() if kind in TYPES and one is not None}
     return result
 
 
-def _text(content: Any) -> str:
-    text: str = expect(content, str, "String")
-    return text
-
-
-def _binary(content: Any) -> str:
-    text: str = expect(content, str, "ByteBuffer")
-    _check_binary(text)
-    return text
+def _expect_text(content: Any, kind: str) -> None:
+    """Raise ``Failure`` unless the content has the JSON form of the type S, N or B."""
+    if kind == "B":
+        _check_binary(expect(content, str, "ByteBuffer"))
+    else:
+        expect(content, str, "String")
 
 
 def expect(content: Any, expected: type, name: str) -> Any:
@@ -161,13 +165,31 @@ def has_many_values(json: bytes, times: int = 1) -> bool:
 
 def checked_item(item: Item) -> Item:
     """Validate an item, normalize it in place, and return it. Raises ``Failure``."""
-    if "" in item or sum(map(len, item)) > NAME_BYTES_MAX // 4:
+    if not _has_plain_names(item):
         for name in item:
             check_name(name)
-    for value in item.values():
-        if len(value) != 1 or "S" not in value:  # Fast path: strings need no validation.
-            checked(value)
+    _check_members(item.values(), 1)
     return item
+
+
+def _check_members(values: Iterable[Value], depth: int) -> None:
+    """Call ``checked`` for each value, except that the common valid cases need no call."""
+    for value in values:
+        if len(value) != 1 or depth > DEPTH_MAX:
+            checked(value, depth)
+        elif "S" in value:
+            continue
+        elif "N" in value:
+            value["N"] = numbers.normal(value["N"])
+        elif "M" in value and _has_plain_names(members := value["M"]):
+            _check_members(members.values(), depth + 1)
+        else:
+            checked(value, depth)
+
+
+def _has_plain_names(members: Item) -> bool:
+    """Return True only if ``check_name`` accepts all names. A character has up to four bytes."""
+    return "" not in members and len("".join(members)) <= NAME_BYTES_MAX // 4
 
 
 def check_name(name: str) -> None:
@@ -196,11 +218,9 @@ def checked(value: Value, depth: int = 1) -> Value:
         elif kind == "M":
             for name, member in content.items():
                 check_name(name)
-                checked(member, depth + 1)
+                _check_members((member,), depth + 1)
         elif kind == "L":
-            for member in content:
-                if depth == DEPTH_MAX or len(member) != 1 or "S" not in member:
-                    checked(member, depth + 1)
+            _check_members(content, depth + 1)
         elif kind in SETS:
             value[kind] = _checked_set(kind, content)
         elif kind == "NULL" and not content:
@@ -242,7 +262,7 @@ def in_order(kind: str, members: list[str]) -> list[str]:
 
     Earlier releases stored the elements in the order of the request.
     """
-    keys = {"SS": None, "NS": numbers.sortable, "BS": b64decode}
+    keys = {"SS": None, "NS": Decimal, "BS": b64decode}
     return sorted(members, key=keys[kind])
 
 
@@ -261,35 +281,36 @@ def size_of(item: Item, limit: int = sys.maxsize) -> int:
 
     Counting stops as soon as the size exceeds ``limit``.
     """
-    size = 0
-    for name, value in item.items():
-        size += _text_size(name) + size_of_value(value, limit - size)
-        if size > limit:
-            break
-    return size
+    return _add_sizes(_text_size("".join(item)), item.values(), limit)
 
 
 def size_of_value(value: Value, limit: int = sys.maxsize) -> int:
     """Return the size of a value without its name. ``limit`` works as in ``size_of``."""
-    ((kind, content),) = value.items()
-    if kind == "S":
-        return _text_size(content)
-    if kind == "N":
-        return numbers.size(content)
-    if kind == "M":
-        size = 3 + len(content)
-        return size + size_of(content, limit - size)
-    if kind == "L":
-        size = 3 + len(content)
-        for member in content:
-            size += size_of_value(member, limit - size)
-            if size > limit:
-                break
-        return size
-    if kind in SETS:
-        member_size = {"SS": _text_size, "NS": numbers.size, "BS": binary_size}[kind]
-        return sum(map(member_size, content))
-    return binary_size(content) if kind == "B" else 1
+    return _add_sizes(0, (value,), limit)
+
+
+def _add_sizes(size: int, values: Iterable[Value], limit: int) -> int:
+    """Add the sizes of values to ``size``, until it exceeds ``limit``."""
+    for value in values:
+        (kind,) = value
+        content = value[kind]
+        if kind == "S":
+            size += _text_size(content)
+        elif kind == "N":
+            size += numbers.size(content)
+        elif kind == "M":
+            size += 3 + len(content) + _text_size("".join(content))
+            size = _add_sizes(size, content.values(), limit)
+        elif kind == "L":
+            size = _add_sizes(size + 3 + len(content), content, limit)
+        elif kind in SETS:
+            member_size = {"SS": _text_size, "NS": numbers.size, "BS": binary_size}[kind]
+            size += sum(map(member_size, content))
+        else:
+            size += binary_size(content) if kind == "B" else 1
+        if size > limit:
+            break
+    return size
 
 
 def binary_size(binary: str) -> int:

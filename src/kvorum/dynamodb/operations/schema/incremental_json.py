@@ -1,18 +1,20 @@
-"""A JSON parser for large requests, which decodes one value at a time.
+"""Decodes large JSON in pieces, so that the event loop can run between them.
 
 A native decoder holds the global interpreter lock until it is done, so it would block the event
-loop even if it ran in another thread: for 20 ms on the largest requests, and for 400 ms if they
-consist of many short values.
+loop even if it ran in another thread: for 400 ms on the largest requests that consist of many short
+values. This module cuts JSON at commas, and makes each piece a document of its own by adding the
+brackets that are open at its ends. msgspec checks and decodes the pieces, which are then joined.
 
-The parser's limits only end the work on a hopeless request early. Each follows from DynamoDB's
-limits on items, so that no valid request and no stored item can exceed it.
+The limits only end the work on a hopeless request early. Each follows from DynamoDB's limits on
+items, so that no valid request and no stored item can exceed it.
 """
 
 import re
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Any, Final, TypeAlias
 
 import msgspec
+from xxhash import xxh3_128_hexdigest
 
 from kvorum.dynamodb.operations.errors import Failure, invalid
 from kvorum.dynamodb.operations.schema.attribute_values import (
@@ -20,12 +22,12 @@ from kvorum.dynamodb.operations.schema.attribute_values import (
     ITEM_BYTES_MAX,
     SETS,
     Item,
-    has_many_values,
     too_deep,
 )
-from kvorum.dynamodb.operations.schema.request_types import AttributeValue
 
-INLINE_BYTES_MAX: Final = 1 << 20  # JSON above this size is parsed incrementally.
+Container: TypeAlias = dict[str, Any] | list[Any]
+AT_ONCE_BYTES_MAX: Final = 1 << 20  # JSON up to this size is decoded in one native call.
+PIECE_BYTES: Final = 128 << 10
 # The maximum length of a string in JSON: a whole item in which every byte is written as a
 # six-character escape.
 TEXT_BYTES_MAX: Final = 6 * ITEM_BYTES_MAX
@@ -35,154 +37,168 @@ MEMBERS_MAX: Final = ITEM_BYTES_MAX
 # The maximum JSON nesting depth. Each level of an attribute value takes two levels of JSON, and the
 # request around it adds a few more.
 LEVELS_MAX: Final = 2 * DEPTH_MAX + 10
-SPACE: Final = ord(" ")
-_SPACES: Final = re.compile(rb"[ \t\r\n]{1,100000}+")
-# Fast path for a short attribute value without escapes, such as {"S":"text"}.
-_SIMPLE: Final = re.compile(rb'\{"([A-Z]{1,4})":"([ !#-\[\]-~]{0,1000}+)"\}')
-# Fast path for consecutive short elements of a list or set, each with its comma. There are few
-# enough of them for the native decoder, which is ten times as fast.
-_SHORT_TEXT: Final = rb'"[ !#-\[\]-~]{0,200}+"'
-_SIMPLE_ELEMENTS: Final = re.compile(
-    rb'(?:(?:\{"[A-Z]{1,4}": ?(?:%b|true|false)\}|%b), ?){1,1000}' % (_SHORT_TEXT, _SHORT_TEXT)
-)
 # The names under which an attribute value has a JSON array or object.
 _COLLECTIONS: Final = ("L", "M", *SETS)
-_SCALAR: Final = re.compile(rb"[-+.\w]{1,400}+")
-_decode_text: Final = msgspec.json.Decoder(str).decode
-_decode_item: Callable[[bytes], Item] = msgspec.json.Decoder[Any](dict[str, AttributeValue]).decode
+_NEITHER_QUOTES_NOR_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in b'"[]{}')
+_TEXT: Final = re.compile(rb'"[^"]*"?')
+_decode: Final = msgspec.json.Decoder().decode
 
 
 def is_long(json: bytes) -> bool:
-    """Return whether a native decoder would block the event loop for too long on this JSON."""
-    return len(json) > INLINE_BYTES_MAX or has_many_values(json)
+    """Return whether a native decoder could block the event loop for too long on this JSON."""
+    return len(json) > AT_ONCE_BYTES_MAX
 
 
 def decode_item(json: bytes) -> Item:
     """Decode an item that has already been validated."""
-    item: Item = read(json) if has_many_values(json) else _decode_item(json)
+    item: Item = read(json)
     return item
 
 
 def read(json: bytes) -> Any:
-    """Parse JSON incrementally.
+    """Decode JSON of any size.
 
-    Raises ``Failure`` if it exceeds the limits of any request, and ``ValueError`` if it is
-    malformed.
+    Raises ``Failure`` if it exceeds the limits of any request, and ``msgspec.DecodeError`` or
+    ``ValueError`` if it is malformed.
     """
-    reader = _JsonParser(json)
+    if not is_long(json):
+        return _decode(json)
+    document = _Document(xxh3_128_hexdigest(json))
     try:
-        document = reader.value(0)
-    except IndexError:
-        raise ValueError("the JSON is truncated") from None
+        for piece, open_brackets in _pieces(json):
+            document.add(piece, open_brackets)
     finally:
-        # Free partial results one value at a time, because freeing them all at once would also
-        # block the event loop.
-        for container in reader.open_containers:
+        document.discard_unfinished()
+    return document.root
+
+
+def _pieces(json: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Cut JSON before some commas. Yield each piece with the brackets that are open at its end."""
+    start = at = 0
+    open_brackets = b""
+    # The position of the opening quote, if the next block begins inside a string.
+    text_start: int | None = None
+    while at < len(json):
+        block = _without_escapes(json[at : at + PIECE_BYTES])
+        is_last = at + PIECE_BYTES >= len(json)
+        if text_start is not None:
+            length = block.find(b'"')
+            if at + (len(block) if length < 0 else length) - text_start >= TEXT_BYTES_MAX:
+                raise _too_large()
+            if length < 0 and not is_last:
+                at += len(block)
+                continue
+            at, text_start = len(json) if length < 0 else at + length + 1, None
+        elif not is_last and (comma := _last_comma(block)) > 0:
+            open_brackets = _unclosed(open_brackets, block[:comma])
+            yield json[start : at + comma], open_brackets
+            start = at = at + comma
+        else:
+            open_brackets = _unclosed(open_brackets, block)
+            if block.count(b'"') % 2:
+                text_start = at + block.rfind(b'"')
+            at = len(json) if is_last else at + len(block)
+    yield json[start:], b""
+
+
+def _without_escapes(block: bytes) -> bytes:
+    """Blank out escaped quotes and backslashes, and leave a split escape to the next block."""
+    if b"\\" not in block:
+        return block
+    return block.replace(b"\\\\", b"  ").replace(b'\\"', b"  ").removesuffix(b"\\")
+
+
+def _last_comma(block: bytes) -> int:
+    """Return the position of the last comma that is not part of a string, or -1."""
+    end, quotes = len(block), block.count(b'"')
+    while (comma := block.rfind(b",", 0, end)) >= 0:
+        quotes -= block.count(b'"', comma, end)
+        if quotes % 2 == 0:
+            break
+        end, quotes = block.rfind(b'"', 0, comma), quotes - 1
+    return comma
+
+
+def _unclosed(open_brackets: bytes, block: bytes) -> bytes:
+    """Return the brackets that are open after a block, given those that are open before it."""
+    # Removing adjacent quotes first is fast, and leaves the regular expression little work.
+    skeleton = block.translate(None, _NEITHER_QUOTES_NOR_BRACKETS).replace(b'""', b"")
+    brackets = open_brackets + _TEXT.sub(b"", skeleton)
+    for _ in range(LEVELS_MAX):
+        shorter = brackets.replace(b"{}", b"").replace(b"[]", b"")
+        if len(shorter) == len(brackets):
+            if brackets.strip(b"[{"):
+                raise ValueError("a closing bracket matches no opening bracket")
+            if len(brackets) <= LEVELS_MAX:
+                return brackets
+            break
+        brackets = shorter
+    raise too_deep()
+
+
+class _Document:
+    """A document that is put together from its pieces.
+
+    Before a piece is decoded, it gets a first member for each array or object that it continues,
+    and a last member for each one that it leaves unfinished. These members are named after a digest
+    of the document, so that they cannot be confused with the document's own members.
+    """
+
+    def __init__(self, digest: str) -> None:
+        self.root: Any = None
+        self._first, self._last = f"<{digest}", f">{digest}"
+        # The unfinished arrays and objects, outermost first, each with its name in its parent.
+        self._open: list[tuple[str, Container]] = []
+
+    def add(self, piece: bytes, open_brackets: bytes) -> None:
+        """Decode the next piece, and add its values to the document."""
+        first, last = self._first.encode(), self._last.encode()
+        head = [b'{"%b":' % first if type(one) is dict else b"[" for _, one in self._open]
+        tail = [(b',"%b":0}' if one == ord("{") else b',"%b"]') % last for one in open_brackets]
+        part = _decode(b"".join([*head, b"0" if head else b"", piece, *reversed(tail)]))
+        continued, self._open = self._open, self._unfinished_in(part, len(open_brackets))
+        if not continued:
+            self.root = part
+        for level, (name, container) in enumerate(continued):
+            if level < len(self._open) and self._open[level][1] is part:
+                self._open[level] = name, container
+            if isinstance(container, dict):
+                inner = part.pop(self._first)
+                container.update(part)
+            else:
+                inner = part.pop(0)
+                container.extend(part)
+            if len(container) > MEMBERS_MAX:
+                self._open = continued
+                raise _too_many_members(name)
+            part = inner
+
+    def _unfinished_in(self, part: Any, levels: int) -> list[tuple[str, Container]]:
+        """Return the unfinished arrays and objects of a piece, and remove their last members."""
+        found: list[tuple[str, Container]] = []
+        members: Iterator[tuple[str, Any]] = iter([("", part)])
+        for _ in range(levels):
+            name, container = next(one for one in members if self._is_unfinished(one[1]))
+            found.append((name, container))
+            if isinstance(container, dict):
+                container.popitem()
+                # A member that repeats an earlier name takes its place, so it may not be the last.
+                members = reversed(container.items())
+            else:
+                container.pop()
+                members = iter([("", container[-1])])
+        return found
+
+    def _is_unfinished(self, value: Any) -> bool:
+        if isinstance(value, list):
+            return value[-1:] == [self._last]
+        return isinstance(value, dict) and self._last in value
+
+    def discard_unfinished(self) -> None:
+        """Free the values one at a time, because freeing all at once would block the event loop."""
+        for _, container in self._open:
             while container:
                 container.popitem() if isinstance(container, dict) else container.pop()
-    if json[reader.at :].strip():
-        raise ValueError("unexpected data after the end of the JSON")
-    return document
-
-
-class _JsonParser:
-    """A recursive descent JSON parser. Raises ``IndexError`` if the input ends too early."""
-
-    __slots__ = ("at", "json", "open_containers")
-
-    def __init__(self, json: bytes) -> None:
-        self.json = json
-        self.at = 0
-        # The objects and arrays that have been opened but not yet closed.
-        self.open_containers: list[dict[str, Any] | list[Any]] = []
-
-    def next(self) -> int:
-        """Skip whitespace, and return the next byte without consuming it."""
-        while (byte := self.json[self.at]) <= SPACE:
-            space = _SPACES.match(self.json, self.at)
-            if space is None:
-                break
-            self.at = space.end()
-        return byte
-
-    def expect_byte(self, allowed: bytes) -> int:
-        """Consume the next byte, which must be one of ``allowed``, and return it."""
-        byte = self.next()
-        if byte not in allowed:
-            raise ValueError(f"expected one of {allowed!r}, but found {chr(byte)!r}")
-        self.at += 1
-        return byte
-
-    def value(self, level: int, name: str = "") -> Any:
-        """Parse a value. ``name`` is the name that the value has in its object, if any."""
-        byte = self.next()
-        if byte == ord('"'):
-            return self.text()
-        if byte in b"{[":
-            if simple := _SIMPLE.match(self.json, self.at):
-                self.at = simple.end()
-                return {simple[1].decode(): simple[2].decode()}
-            if level == LEVELS_MAX:
-                raise too_deep()
-            self.at += 1
-            parse = self._members if byte == ord("{") else self._elements
-            container = parse(level + 1, name)
-            self.open_containers.pop()
-            return container
-        scalar = _SCALAR.match(self.json, self.at)
-        if scalar is None:
-            raise ValueError(f"expected a value, but found {chr(byte)!r}")
-        self.at = scalar.end()
-        return msgspec.json.decode(scalar[0])
-
-    def text(self) -> str:
-        """Parse a string."""
-        start = end = self.at
-        while True:
-            end = self.json.find(b'"', end + 1, start + TEXT_BYTES_MAX)
-            if end < 0:
-                raise _too_large() if len(self.json) > start + TEXT_BYTES_MAX else IndexError
-            before = end
-            while self.json[before - 1] == ord("\\"):
-                before -= 1
-            # A quote after an odd number of backslashes is escaped, and does not end the string.
-            if (end - before) % 2 == 0:
-                break
-        self.at = end + 1
-        return _decode_text(self.json[start : self.at])
-
-    def _members(self, level: int, own_name: str) -> dict[str, Any]:
-        members: dict[str, Any] = {}
-        self.open_containers.append(members)
-        if self.next() == ord("}"):
-            self.at += 1
-            return members
-        while True:
-            if self.next() != ord('"'):
-                raise ValueError("expected the name of an object member")
-            name = self.text()
-            self.expect_byte(b":")
-            members[name] = self.value(level, name)
-            if len(members) > MEMBERS_MAX:
-                raise _too_many_members(own_name)
-            if self.expect_byte(b",}") == ord("}"):
-                return members
-
-    def _elements(self, level: int, own_name: str) -> list[Any]:
-        elements: list[Any] = []
-        self.open_containers.append(elements)
-        if self.next() == ord("]"):
-            self.at += 1
-            return elements
-        while True:
-            if simple := _SIMPLE_ELEMENTS.match(self.json, self.at):
-                self.at = simple.end()
-                elements += msgspec.json.decode(b"[%b]" % simple[0].rstrip(b", "))
-            elements.append(self.value(level))
-            if len(elements) > MEMBERS_MAX:
-                raise _too_many_members(own_name)
-            if self.expect_byte(b",]") == ord("]"):
-                return elements
 
 
 def _too_many_members(name: str) -> Failure:

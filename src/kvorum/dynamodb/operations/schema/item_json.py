@@ -2,23 +2,35 @@
 
 import re
 from collections.abc import Container
-from typing import Final
+from typing import Any, Final, TypedDict
 
 import msgspec
 
-from kvorum.dynamodb.operations.schema.attribute_values import QUOTES_MAX, Item, has_many_values
-from kvorum.dynamodb.operations.schema.incremental_json import decode_item
+from kvorum.dynamodb.operations.schema.attribute_values import Item
+from kvorum.dynamodb.operations.schema.incremental_json import is_long, read
+
+
+class _Collection(TypedDict, total=False):
+    M: dict[str, msgspec.Raw]
+    L: list[msgspec.Raw]
+
 
 _BINARY: Final = re.compile(rb'\{"B(?:":"([^"]*)|S":\[([^\]]*))')
-_split: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+# Returns the attributes of an item, each as JSON.
+split_item: Final = msgspec.json.Decoder[Any](dict[str, msgspec.Raw]).decode
+# Returns a map or list whose members are still JSON, and an empty value for any other type.
+split_value: Final = msgspec.json.Decoder[Any](_Collection).decode
 _decode: Final = msgspec.json.Decoder().decode
 
 
 def attributes_in(json: bytes, names: Container[str | int]) -> Item:
     """Decode only the named attributes of an item."""
-    if len(json) > QUOTES_MAX and has_many_values(json):
-        return {name: value for name, value in decode_item(json).items() if name in names}
-    return {name: _decode(raw) for name, raw in _split(json).items() if name in names}
+    decode = _decode_long if is_long(json) else _decode
+    return {name: decode(raw) for name, raw in split_item(json).items() if name in names}
+
+
+def _decode_long(raw: msgspec.Raw) -> Any:
+    return read(bytes(raw))
 
 
 def estimated_size(json: bytes) -> int:

@@ -15,6 +15,7 @@ DIGITS_MAX: Final = 38
 HIGHEST: Final = 125
 LOWEST: Final = -130
 _FORM: Final = re.compile(r"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?)0*([0-9]+))?")
+_NORMAL: Final = re.compile(r"-?(?:[1-9][0-9]*|0(?=\.))(?:\.[0-9]*[1-9])?")
 _NEGATED: Final = str.maketrans("0123456789", "9876543210")
 # This precision is enough to add or subtract any two valid numbers without rounding.
 _exact: Final = Context(prec=HIGHEST - LOWEST + 2 * DIGITS_MAX)
@@ -25,8 +26,10 @@ def normal(text: str) -> str:
 
     Raises ``Failure`` if the text is not a number, or one that is too large, small or precise.
     """
-    if text.isdigit() and text.isascii() and len(text) <= DIGITS_MAX and text[0] != "0":
-        return text
+    if len(text) <= DIGITS_MAX:  # Fast path: nearly all numbers arrive in normal form.
+        is_integer = text.isdigit() and text.isascii() and (text[0] != "0" or text == "0")
+        if is_integer or _NORMAL.fullmatch(text):
+            return text
     sign, first, digits = _parts(text)
     if not digits:
         if "e" not in text.lower():
@@ -57,13 +60,18 @@ def normal(text: str) -> str:
 
 def _parts(text: str) -> tuple[str, int, str]:
     """Return the sign ("-" or ""), the exponent of the first digit, and the significant digits."""
+    whole, _, fraction = text.removeprefix("-").partition(".")
+    digits = whole + fraction
+    if digits.isdigit() and digits.isascii():  # Fast path for numbers without an exponent.
+        digits = digits.lstrip("0")
+        return "-" if text[0] == "-" else "", len(digits) - len(fraction) - 1, digits.rstrip("0")
     form = _FORM.fullmatch(text)
     if form is None or not (form[2] or form[3]):
         shown = f": {text}" if text else ""
         raise invalid(f"The parameter cannot be converted to a numeric value{shown}")
     sign, whole, fraction, exponent_sign, exponent = form.groups("")
     digits = (whole + fraction).lstrip("0")
-    first = len(whole) - 1 - (len(whole) + len(fraction) - len(digits))
+    first = len(digits) - len(fraction) - 1
     # Parse at most nine digits of the exponent, because a longer exponent is out of range anyway.
     power = int(exponent[:9] or "0")
     first += -power if exponent_sign == "-" else power

@@ -3,6 +3,7 @@
 from decimal import Decimal
 from json import dumps
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -11,13 +12,7 @@ from hypothesis import strategies as st
 
 from kvorum.dynamodb.operations.errors import Failure
 from kvorum.dynamodb.operations.schema import incremental_json, numbers
-from kvorum.dynamodb.operations.schema.attribute_values import (
-    QUOTES_MAX,
-    checked,
-    checked_item,
-    size_of,
-    typed,
-)
+from kvorum.dynamodb.operations.schema.attribute_values import checked, checked_item, size_of, typed
 from kvorum.dynamodb.operations.schema.request_types import AttributeValue, PutItem
 from kvorum.dynamodb.operations.schema.request_validation import decode
 from tests.support.fakes.dynamodb import refusal
@@ -195,8 +190,15 @@ def test_unknown_and_null_fields_of_attribute_value_are_ignored() -> None:
     assert msgspec.convert({"S": "a", "X": 1}, AttributeValue) == {"S": "a"}
 
 
+@pytest.fixture(params=[7, 4096])
+def in_pieces(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
+    """Decode all JSON in pieces."""
+    monkeypatch.setattr(incremental_json, "AT_ONCE_BYTES_MAX", 0)
+    monkeypatch.setattr(incremental_json, "PIECE_BYTES", request.param)
+
+
 def test_large_request_has_the_same_nesting_limit() -> None:
-    values = b",".join([b'{"S":"a"}'] * QUOTES_MAX)
+    values = b",".join([b'{"S":"a"}'] * (incremental_json.AT_ONCE_BYTES_MAX // 10))
     body = b'{"TableName":"tab","Item":{"p":%b{"L":[%b]}%b}}'
     assert decode(PutItem, body % (b'{"L":[' * 30, values, b"]}" * 30)).table_name == "tab"
     with pytest.raises(Failure, match="Nesting Levels have exceeded supported limits"):
@@ -217,6 +219,8 @@ def test_large_request_has_the_same_nesting_limit() -> None:
 def test_incremental_parser_rejects_values_that_exceed_the_size_of_an_item(
     monkeypatch: pytest.MonkeyPatch, json: bytes
 ) -> None:
+    monkeypatch.setattr(incremental_json, "AT_ONCE_BYTES_MAX", 0)
+    monkeypatch.setattr(incremental_json, "PIECE_BYTES", len(json) // 3)
     monkeypatch.setattr(incremental_json, "MEMBERS_MAX", 2)
     assert refusal(incremental_json.read, json) == "Item size has exceeded the maximum allowed size"
 
@@ -224,17 +228,43 @@ def test_incremental_parser_rejects_values_that_exceed_the_size_of_an_item(
 def test_incremental_parser_names_its_limit_for_a_list_outside_an_item(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(incremental_json, "AT_ONCE_BYTES_MAX", 0)
+    monkeypatch.setattr(incremental_json, "PIECE_BYTES", 7)
     monkeypatch.setattr(incremental_json, "MEMBERS_MAX", 2)
     assert "more than 2 members" in refusal(incremental_json.read, b'{"Keys":[{},{},{}]}')
 
 
+@pytest.mark.usefixtures("in_pieces")
 @pytest.mark.parametrize("separators", [(",", ":"), (", ", ": "), (" ,\n", " : ")])
 def test_incremental_parser_reads_long_lists_of_mixed_elements(separators: tuple[str, str]) -> None:
     elements = [{"N": "1"}] * 1001 + [{"S": 'a", '}, "b, ", {"BOOL": True}, {"L": ["c", "d"]}] * 9
     assert incremental_json.read(dumps(elements, separators=separators).encode()) == elements
 
 
-@pytest.mark.parametrize("json", [b'["a",]', b'["a",,"b"]', b'["a" "b"]', b'[{"N":"1"},'])
+@pytest.mark.usefixtures("in_pieces")
+@pytest.mark.parametrize(
+    "json",
+    [b'["a",]', b'["a",,"b"]', b'["a" "b"]', b'[{"N":"1"},', b'[,"a","b"]', b'["a"],["b"]', b"[1}"],
+)
 def test_incremental_parser_rejects_malformed_lists(json: bytes) -> None:
-    with pytest.raises(ValueError, match=r"expected|truncated"):
+    with pytest.raises(ValueError, match=r"malformed|truncated|bracket"):
         incremental_json.read(json)
+
+
+@pytest.mark.usefixtures("in_pieces")
+def test_incremental_parser_lets_the_last_member_of_a_name_win() -> None:
+    json = b'{"a":[0,0,0,0],"b":{},"a":[1,2,3,4,5,6,7,8],"c":[9]}'
+    for indent in range(8):
+        assert incremental_json.read(b" " * indent + json) == msgspec.json.decode(json)
+
+
+@pytest.mark.parametrize("member", [b"0", b"{}", b'"\\\\\\","', b'{"L":[{"S":"],"},[[]]]}'])
+def test_incremental_parser_decodes_a_bounded_number_of_bytes_at_once(
+    monkeypatch: pytest.MonkeyPatch, member: bytes
+) -> None:
+    decode_piece = Mock(wraps=incremental_json._decode)
+    monkeypatch.setattr(incremental_json, "_decode", decode_piece)
+    json = b"[%b]" % b",".join([b"[%b]" % b",".join([member] * (30_000 // len(member)))] * 40)
+    assert incremental_json.read(json) == msgspec.json.decode(json)
+    longest = max(len(call.args[0]) for call in decode_piece.call_args_list)
+    assert longest < 1.1 * incremental_json.PIECE_BYTES
