@@ -24,7 +24,7 @@ import kvorum
 from kvorum.cli import main
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
-from kvorum.client.user_types import Right, UserChanged
+from kvorum.client.user_types import UserChanged
 from kvorum.model.users import OWNER, key_of
 from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
 from kvorum.sessions import SessionTable
@@ -219,7 +219,7 @@ def test_write_permission_is_sufficient_for_data_commands_on_a_table(
 def test_starting_a_named_consumer_needs_write_permission_on_the_consumers_table(
     secure: RunningCluster,
 ) -> None:
-    rights: dict[str, Right] = {"invoices": "read", "consumers": "write"}
+    rights = {"invoices": "read", "consumers": "write"}
     with secure.connect() as owner:
         owner.create_table("invoices", resolution="atomic")
         owner.table("invoices")["7"] = b"book"

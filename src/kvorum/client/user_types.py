@@ -11,7 +11,6 @@ from kvorum.model.rate_limits import LIMITS, RATE_MAX, USER_LIMITS, limit_pairs
 from kvorum.model.users import AccessLevel, AclRegister
 from kvorum.wire.messages.user_admin import UserAnswer
 
-Right = Literal["none", "read", "write", "admin"]
 UserAction = Literal["add", "set", "key", "end", "remove"]
 LEVELS: Final = {level.name.lower(): level for level in AccessLevel}
 

@@ -54,11 +54,6 @@ def readers(shared: "SharedState", request: Any) -> list[RequiredRight]:
     return [right_for_table(shared, AccessLevel.READ, request.table_id)]
 
 
-def writers(shared: "SharedState", request: Any) -> list[RequiredRight]:
-    """Require the right to write to the table with the request's ``table_id``."""
-    return [right_for_table(shared, AccessLevel.WRITE, request.table_id)]
-
-
 def right_for_table(shared: "SharedState", level: AccessLevel, table_id: bytes) -> RequiredRight:
     """Return the right needed to access a table by its id.
 

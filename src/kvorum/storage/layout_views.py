@@ -23,7 +23,6 @@ class Caller(Enum):
 
     EVENT_LOOP = 1
     READ_THREAD = 2
-    COMMITTING_THREAD = 3
 
 
 class EngineScan:
@@ -52,9 +51,7 @@ class EngineScan:
             if len(runs) == 1:
                 return engine.scan(runs[0][0], runs[0][1], limit, self.reverse, most_bytes)
             return engine.scan_runs(runs, limit, most_bytes)
-        if self._caller is Caller.READ_THREAD:
-            return engine.scan_in_thread(runs, limit, self.reverse, most_bytes)
-        return engine.scan_for_commit(runs, limit, most_bytes)
+        return engine.scan_in_thread(runs, limit, self.reverse, most_bytes)
 
     def first_of(self, rows: Rows) -> Rows:
         """Sort rows, and return those that this scan would return."""

@@ -71,7 +71,6 @@ class Segment(NamedTuple):
 
     name: str
     number: int
-    salt: int
     first: int  # The position of the segment's first entry.
     end: int  # The position of the segment's last valid entry.
     good_bytes: int
@@ -186,7 +185,7 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
                 "says it was synced to disk"
             )
             raise _damaged(name, offset, reason)
-    return Segment(name, number, salt, first, position, offset, frames, highest_durable)
+    return Segment(name, number, first, position, offset, frames, highest_durable)
 
 
 def apply_segment(segment: Segment, data: bytes, apply: Apply) -> None:

@@ -102,7 +102,7 @@ def test_resuming_between_records_with_equal_timestamps_skips_none(
 def test_stream_is_complete_when_other_tables_fill_the_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for module in ("api.dynamodb.streams.log_merger", "features.atomic.leader_scan"):
+    for module in ("dynamodb.operations.streams.log_merger", "features.atomic.leader_scan"):
         monkeypatch.setattr(f"kvorum.{module}.LOG_SCAN_ENTRIES", 8)
     table = StreamedTable()
     table.create("others")
