@@ -43,7 +43,7 @@ EXEMPT = {
     ),
     "The write belongs to a record or a Raft entry that has been admitted.": (
         "DueIndex.add", "RaftLog.append_entries", "SavedPutIds._write_row", "StateMachine._write",
-        "StateMachine.apply",
+        "StateMachine.apply", "MissedWrites._on_write",
     ),
     "The refusal of a repeated put is logged, because a duplicate could otherwise succeed.": (
         "AtomicRequests._cancel", "AtomicRequests._serve",

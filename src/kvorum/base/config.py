@@ -45,7 +45,6 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     overlay_bytes_max: int = 256 << 20
     hint_bytes_max: int = 1 << 30
     hint_bytes_per_peer_max: int = 256 << 20
-    missed_keys_bytes_max: int = 64 << 20
     vector_cache_bytes_max: int = 512 << 20
     remembered_puts_max: int = 1_000_000
 
@@ -241,11 +240,6 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "for one unavailable node. Rebalancing can cause the limit to be exceeded, because "
             "it may readdress stored hints to that node."
         ),
-        "missed_keys_bytes_max": (
-            "Memory in which the node remembers the keys that it writes while other replicas are "
-            "unavailable, at about 120 bytes for each key and replica. Further writes succeed "
-            "too, but catching up on them takes longer in a large store."
-        ),
         "background_latency_limit_ms": (
             "Target for the 99th percentile of request latency. The node slows down background "
             "work when that work raises the latency above half of this value."
@@ -357,7 +351,6 @@ _MAY_BE_ZERO: Final = (
     "sort_key_bytes_max",
     "hint_bytes_max",
     "hint_bytes_per_peer_max",
-    "missed_keys_bytes_max",
     "replace_after_s",
     "refills_per_day_max",
     "forget_after_s",

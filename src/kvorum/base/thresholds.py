@@ -108,8 +108,8 @@ RETRY_WINDOW_MS: Final = Threshold("retry_window_ms", ())
 HINT_BYTES_MAX: Final = Threshold("hint_bytes_max", ())
 # The number of hints that one round of eviction examines.
 EVICTED_HINTS_MAX: Final = Constant("evicted_hints_max", 64, (1,))
-# A node stops remembering the keys that an unavailable peer misses.
-MISSED_KEYS_BYTES_MAX: Final = Threshold("missed_keys_bytes_max", ())
+# A node stops listing the keys that an unavailable peer misses. A large store lists more.
+MISSED_KEYS_MAX: Final = Constant("missed_keys_max", 1_000_000, (0, 3, 10))
 # A query counts as a bulk transfer if the peer sends at least this many records in response.
 BULK_RECORDS_MIN: Final = Constant("bulk_records_min", 64, (1, 3))
 # A restore sends this many records of a partition as a run. Fewer are cheaper to send as puts.

@@ -26,6 +26,8 @@ BEYOND_DUE: Final = b"\x07"
 # The records in an engine. Only the storage layer sees these keys (``storage/layout.py``).
 SPACE_BY_TABLE: Final = b"\x07"
 BEYOND_BY_TABLE: Final = b"\x08"
+SPACE_MISSED: Final = b"\x08"  # The rows of ``protocol/anti_entropy/missed_writes.py``.
+BEYOND_MISSED: Final = b"\x09"
 
 # Keys of the storage layer. The first holds the id of the data directory (8 bytes), and the node's
 # start count (u64) when the engine was last opened.

@@ -202,10 +202,12 @@ class WriteBuffer:
         "_postponed_from",
         "_postponed_to",
         "_quarantine",
+        "_replayed_keys",
         "_scans_avoid_drops",
         "_trusted",
         "_unchecked_reads",
         "damage",
+        "derived_rows",
         "engine",
         "expected",
         "failed",
@@ -259,6 +261,10 @@ class WriteBuffer:
         self.frozen: Memtable | None = None
         # Receives the position of each memtable that is frozen, and returns `Memtable.summary`.
         self.on_freeze: Callable[[int], Commit | None] | None = None
+        # Returns further rows for each memtable that is frozen. They are flushed but not logged, so
+        # their owner must derive them again after a restart (see ``take_replayed_keys``).
+        self.derived_rows: Callable[[], Rows] | None = None
+        self._replayed_keys: list[bytes] = []
         # Whether to flush soon, even if the memtable is empty, for example to store a new summary.
         self.flush_requested = False
         self.position = 0
@@ -361,6 +367,7 @@ class WriteBuffer:
         """Apply a WAL entry during replay, before the WAL is attached."""
         if operation == PUT:
             self.put(key, value)
+            self._replayed_keys.append(key)
         elif operation == DELETE:
             self.delete(key)
         elif operation == DROP_TABLE_RANGE:
@@ -373,8 +380,14 @@ class WriteBuffer:
         entries = self._active.entries.items()
         return [(key, entry) for key, entry in entries if entry and is_in_record_space(key)]
 
+    def take_replayed_keys(self) -> list[bytes]:
+        """Return the keys of the replayed puts in the order of the WAL, and forget them."""
+        keys, self._replayed_keys = self._replayed_keys, []
+        return keys
+
     def discard_replayed(self) -> None:
         self._active = Memtable()
+        self._replayed_keys = []
 
     def attach(self, log: WriteAheadLog) -> None:
         """Start writing to a WAL, after all of its entries have been replayed."""
@@ -901,6 +914,10 @@ class WriteBuffer:
         assert self.written_position <= self.position, "the WAL is never ahead of the memtable"
         frozen = self._active
         FLUSH_BYTES.note(frozen.bytes >= self.freeze_bytes)
+        if self.derived_rows is not None:
+            for key, row in self.derived_rows():
+                frozen.entries[key] = row
+                frozen.bytes += len(key) + len(row)
         frozen.state = MemtableState.FROZEN
         # Sort all keys now, on the event loop, because the flush will read them from another
         # thread.

@@ -155,7 +155,7 @@ def anti_entropy_predates_the_write(stage: Stage) -> None:
     mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
     stage.play("stop a")
     stage.play(*(f"put b x{number}=1" for number in range(9)))
-    # After a repair of remembered keys, the diff would compare the partition a second time.
+    # After a repair of listed keys, the diff would compare the partition a second time.
     mover.process(2).node.anti_entropy.missed.forget_all(1)
     stage.play("start a 1ms")
     for _ in range(STEPS):

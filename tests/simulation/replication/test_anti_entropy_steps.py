@@ -5,7 +5,6 @@ from typing import Final
 
 import pytest
 
-from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import BULK_RECORDS_MIN
 from kvorum.model.quorum import Durability
 from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, QUERY_COST, READ_ALLOWANCE_MIN, Row
@@ -22,7 +21,7 @@ RECORDS: Final = 300
 EXCESS: Final = max(QUERY_COST + LEAVES_MAX // 4, QUERY_COST + READ_ALLOWANCE_MIN + 100)
 
 
-def cluster_with_an_empty_replica(lacking: int, missed_bytes: int = 1 << 20) -> World:
+def cluster_with_an_empty_replica(lacking: int) -> World:
     """Return a cluster of two nodes in which node ``lacking`` was down for all writes."""
     plan = Plan(
         seed=1,
@@ -31,7 +30,6 @@ def cluster_with_an_empty_replica(lacking: int, missed_bytes: int = 1 << 20) -> 
         partitions=1,
         keys=RECORDS,
         value_bytes=400,
-        config=NodeConfig(missed_keys_bytes_max=missed_bytes),
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
     )
     world = World(plan, Trace())
@@ -59,15 +57,17 @@ def run_until_converged(world: World) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("responder", "missed_bytes", "in_runs"),
-    [(2, 0, True), (1, 0, True), (1, 0, False), (1, 1 << 20, True)],
+    ("responder", "lists_keys", "in_runs"),
+    [(2, False, True), (1, False, True), (1, False, False), (1, True, True)],
 )
 def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
-    monkeypatch: pytest.MonkeyPatch, responder: int, missed_bytes: int, in_runs: bool
+    monkeypatch: pytest.MonkeyPatch, responder: int, lists_keys: bool, in_runs: bool
 ) -> None:
     if not in_runs:
         monkeypatch.setattr(BULK_RECORDS_MIN, "value", 2 * RECORDS + 1)
-    world = cluster_with_an_empty_replica(1, missed_bytes)
+    world = cluster_with_an_empty_replica(1)
+    if not lists_keys:
+        world.process(2).node.anti_entropy.missed.forget_all(1)
     excess: list[int] = []
     # The number of records sent in runs (True) and one by one (False).
     sent = {True: 0, False: 0}

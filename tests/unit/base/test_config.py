@@ -22,7 +22,6 @@ INVALID_ORIGINS = (
 MAY_BE_ZERO = (
     "sort_key_bytes_max",
     *HINT_BYTES,
-    "missed_keys_bytes_max",
     "replace_after_s",
     "refills_per_day_max",
     "forget_after_s",

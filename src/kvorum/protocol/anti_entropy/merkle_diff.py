@@ -6,7 +6,7 @@ hashes of the records in the leaves that differ. From these, each side works out
 other lacks, and sends them. Every query has a bounded size, and only one query is outstanding at a
 time.
 
-**Missed writes.** If a node remembers keys that the other has missed in a differing block
+**Missed writes.** If a node has listed keys that the other has missed in a differing block
 (``missed_writes.py``), those keys are repaired first, and the block is then compared again.
 
 **Busy leaves.** Under load, two healthy replicas always differ by the writes in flight between

@@ -235,6 +235,7 @@ class AntiEntropy(Task):
         )
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
+        self.missed.recover()
 
     def on_topology(self, changed: Sequence[int]) -> None:
         """Update the sessions after the assignments of the ``changed`` partitions have changed.
@@ -287,6 +288,7 @@ class AntiEntropy(Task):
     def on_probe_interval(self) -> None:
         """Update what depends on the peers' connections and on this node's catch-up."""
         self.update_unavailable()
+        self.missed.free_space_if_full()
         # A replica needs another comparison if, for example, its Raft log has skipped entries.
         if self._known_losses < self._catch_up.losses:
             for session in self.sessions.values():
@@ -302,7 +304,7 @@ class AntiEntropy(Task):
         status.transfer_limit = bottleneck.value if bottleneck else ""
 
     def update_unavailable(self) -> None:
-        """Determine for which peers this node remembers the keys that it writes."""
+        """Determine for which peers this node lists the keys that it writes."""
         links = self.env.links
         self.missed.set_unavailable(
             {

@@ -186,14 +186,13 @@ def _draw_config(random: Random) -> NodeConfig:
 
 
 def _draw_hint_limits(plan: Plan, random: Random) -> NodeConfig:
-    """Choose the space for hints and missed keys: usually the default, or little or none."""
+    """Choose the space for hints: usually the default, or little or none."""
     hint_bytes = random.choice((None, None, None, 0, 300, 600, 600, 1_500))
     if hint_bytes is None:
         return plan.config
     hint_bytes += 2 * plan.value_bytes if hint_bytes else 0
     return structs.replace(
         plan.config,
-        missed_keys_bytes_max=hint_bytes,
         hint_bytes_max=hint_bytes,
         hint_bytes_per_peer_max=hint_bytes * 2 // 3,
     )

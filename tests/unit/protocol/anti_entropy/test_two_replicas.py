@@ -5,6 +5,7 @@ from itertools import count
 import pytest
 
 from kvorum.base.config import NodeConfig
+from kvorum.base.thresholds import MISSED_KEYS_MAX
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
@@ -24,12 +25,16 @@ STEP_US = 20_000
 
 
 class Pair:
-    """Two nodes that start with the same records, and that a test can make diverge."""
+    """Two nodes that start with the same records, and that a test can make diverge.
 
-    def __init__(self, same: int = 200, interval: int = INTERVAL_US, missed_bytes: int = 0) -> None:
-        config = NodeConfig(
-            exchange_interval_ms=interval // 1000, missed_keys_bytes_max=missed_bytes
-        )
+    Unless ``lists_keys`` is set, only the comparison of Merkle leaves can find a difference.
+    """
+
+    def __init__(
+        self, same: int = 200, interval: int = INTERVAL_US, lists_keys: bool = False
+    ) -> None:
+        config = NodeConfig(exchange_interval_ms=interval // 1000)
+        self._lists_keys = lists_keys
         self.cluster = Cluster(count=2, n=2, config=config)
         for number in range(same):
             for member in (1, 2):
@@ -64,6 +69,8 @@ class Pair:
         self.cluster.lose(2, 1)
 
     def reconnect(self) -> None:
+        for member in () if self._lists_keys else (1, 2):
+            self.cluster[member].node.anti_entropy.missed.forget_all(3 - member)
         self.cluster.join(1, 2)
         self.cluster.join(2, 1)
         self.cluster.settle()
@@ -187,7 +194,7 @@ def test_stale_replica_is_refilled_before_it_counts_as_caught_up() -> None:
 
 @pytest.mark.parametrize("writer", [1, 2])
 def test_missed_writes_are_repaired_without_reading_their_leaves(writer: int) -> None:
-    pair = Pair(missed_bytes=1 << 20)
+    pair = Pair(lists_keys=True)
     pair.disconnect()
     for number in range(30):
         pair.cluster[writer].hold(b"k%d" % number, merge(BOOK, PEN))
@@ -199,24 +206,28 @@ def test_missed_writes_are_repaired_without_reading_their_leaves(writer: int) ->
     for harness in pair.cluster.nodes.values():
         assert harness.env.counters.exchange_leaves == 0
         assert harness.node.status(0).peers[0].partitions_uncompared == 0
-        assert harness.node.anti_entropy.missed.bytes == 0
+        assert harness.node.status(0).peers[0].missed_writes == 0
 
 
-def test_writes_beyond_the_limit_of_missed_keys_are_found_by_comparing_leaves() -> None:
-    pair = Pair(same=0, missed_bytes=1_000)
+@pytest.mark.parametrize(("same", "keys_max", "listed"), [(0, 8, 8), (500, 8, 10)])
+def test_writes_beyond_the_limit_of_missed_keys_are_found_by_comparing_leaves(
+    monkeypatch: pytest.MonkeyPatch, same: int, keys_max: int, listed: int
+) -> None:
+    monkeypatch.setattr(MISSED_KEYS_MAX, "value", keys_max)
+    pair = Pair(same, lists_keys=True)
     pair.disconnect()
     pair.diverge(50)
-    assert 800 < pair.cluster[1].node.anti_entropy.missed.bytes <= 1_000
+    assert pair.cluster[1].node.anti_entropy.missed.count(2) == listed
     pair.reconnect()
     pair.until_equal()
 
 
-def test_no_keys_are_remembered_for_an_available_peer() -> None:
-    pair = Pair(missed_bytes=1 << 20)
+def test_no_keys_are_listed_for_an_available_peer() -> None:
+    pair = Pair(lists_keys=True)
     pair.disconnect()
     pair.reconnect()
     pair.diverge(5)
-    assert pair.cluster[1].node.anti_entropy.missed.bytes == 0
+    assert pair.cluster[1].node.anti_entropy.missed.count(2) == 0
 
 
 class SortKeyPair(Pair):
