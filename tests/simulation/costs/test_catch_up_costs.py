@@ -10,6 +10,7 @@ from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import BEYOND_MISSED, SPACE_MISSED
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.testing import Cluster
 from tests.support.job_costs import UNRELATED, count_costs
 
@@ -17,6 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.pure]
 
 MISSED: Final = 200
 RECORDS: Final = 2 * MISSED
+SERIES: Final = 5_000
 GROWTH_MAX: Final = 1.5
 # Returns the partition key and the sort key of a missed write.
 Shape = Callable[[int], tuple[str, str]]
@@ -72,3 +74,14 @@ def test_catch_up_after_restarts_of_the_peers_does_not_grow_with_the_store(shape
     large = catch_up_costs(SHAPES[shape], MISSED, 10 * RECORDS)
     for unit in ("rows", "messages"):
         assert large[unit] <= GROWTH_MAX * small[unit], unit
+
+
+@pytest.mark.parametrize("lists_keys", [True, False])
+def test_one_missed_append_does_not_read_its_series(
+    monkeypatch: pytest.MonkeyPatch, lists_keys: bool
+) -> None:
+    """The control run shows that the Merkle comparison finds the write without any listed key."""
+    if not lists_keys:
+        monkeypatch.setattr(MissedWrites, "_on_write", lambda *_: None)
+    rows = catch_up_costs(SHAPES["one key"], 1, SERIES)["rows"]
+    assert rows < SERIES / 5 if lists_keys else rows > SERIES

@@ -49,6 +49,9 @@ REMOTE_QUERY_KEY_BYTES: Final = 128 << 10
 LIST_KEYS_MAX: Final = 256
 # Several lists of a block are read together, so that a key which they repeat is compared only once.
 LISTS_READ_TOGETHER: Final = 32
+# More lists of a block are dropped as one range. A long outage can leave a million lists, and
+# deleting each would stall the node and fill its write buffer.
+SINGLE_DELETES_MAX: Final = 32
 # A large store lists up to one key for this many records. With more missed keys, reading all
 # records costs about as much as repairing those keys.
 RECORDS_PER_KEY: Final = 50
@@ -235,8 +238,15 @@ class MissedWrites:
             for by_block in (backlog.loaded, backlog.unflushed):
                 backlog.count -= len(by_block.pop(block, ()))
             if block in backlog.lists:
-                self._delete(self._take_lists(backlog, block, len(backlog.lists[block])))
+                self._delete_lists(backlog, block)
         self._close_if_empty(member)
+
+    def _delete_lists(self, backlog: _Backlog, block: int) -> None:
+        rows = self._take_lists(backlog, block, len(backlog.lists[block]))
+        if len(rows) <= SINGLE_DELETES_MAX:
+            self._delete(rows)
+        elif self._store.writable:
+            self._store.drop_range(min(rows), max(rows) + b"\0")
 
     def forget_partition(self, member: int, partition: int) -> None:
         shift = self._partition_shift - self._block_shift

@@ -9,7 +9,11 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT
-from kvorum.protocol.anti_entropy.missed_writes import LIST_KEYS_MAX, LISTS_READ_TOGETHER
+from kvorum.protocol.anti_entropy.missed_writes import (
+    LIST_KEYS_MAX,
+    LISTS_READ_TOGETHER,
+    SINGLE_DELETES_MAX,
+)
 from kvorum.storage.flush import drain
 from kvorum.storage.space import SpaceLevel
 from tests.support.fakes.recording import OneNode
@@ -123,6 +127,25 @@ def test_lists_of_an_equal_block_are_deleted() -> None:
     flush(harness)
     harness.node.anti_entropy.missed.forget_blocks(ABSENT, [leaf_of(first) >> BLOCK_SHIFT])
     assert take_keys(harness.end_turn().restart()) == others
+
+
+def test_many_lists_of_a_block_are_deleted_with_one_log_entry() -> None:
+    harness = node_without_a_peer()
+    others = write(harness, b"other", 5)
+    stored = encode_stored_record(NO_LOCAL_DOT, b"s", BOOK)
+    series = [
+        engine_key(harness.ring.hash_key, DEFAULT_TABLE_ID, b"s", b"%06d" % number)
+        for number in range(SINGLE_DELETES_MAX + 2)
+    ]
+    for key in series[:-1]:
+        harness.node.records.write(key, None, stored)
+        flush(harness)
+    before = harness.store.position
+    harness.node.anti_entropy.missed.forget_blocks(ABSENT, [leaf_of(series[0]) >> BLOCK_SHIFT])
+    assert harness.store.position == before + 1
+    harness.node.records.write(series[-1], None, stored)
+    flush(harness)
+    assert take_keys(harness.restart()) == sorted([*others, series[-1]])
 
 
 def test_lists_of_partitions_that_are_no_longer_shared_are_deleted(
