@@ -8,6 +8,7 @@ failures rarely do.
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kvorum.base.quantities import plural
 from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
 from kvorum.evaluate.report import SEED, Section, percent
 from kvorum.evaluate.workload import ExperimentCluster, SimulatedUser, WorkloadStats
@@ -50,7 +51,7 @@ def evaluate_versions(seed: int, effort: float) -> Section:
     shown = (counts_by_pause[0], counts_by_pause[-1], separate_carts)
     rows = [
         (
-            f"{WORDS[count] if count < len(WORDS) else count} version{'s' if count > 1 else ''}",
+            f"{WORDS[count] if count < len(WORDS) else count} {plural('version', count)}",
             *(percent(counts.get(count, 0), sum(counts.values())) for counts in shown),
             PAPER.get(count, ""),
         )

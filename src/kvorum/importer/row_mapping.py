@@ -10,6 +10,7 @@ import msgspec
 from msgspec import DecodeError, Raw
 from msgspec.json import decode, encode, format
 
+from kvorum.base.quantities import plural
 from kvorum.client.results import EPOCH
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.importer.csv_records import Escape
@@ -430,7 +431,7 @@ def _expiry(fields: Fields, columns: Columns) -> int:
 
 def _unknown_fields_message(names: Collection[str]) -> str:
     return (
-        f"unknown field{'' if len(names) == 1 else 's'} {listed(names)}; expected key, sort_key, "
+        f"unknown {plural('field', len(names))} {listed(names)}; expected key, sort_key, "
         "value, content_type or expires_at. Add `--value value` to import only the field "
         "'value', or `--key key` to store all fields except 'key' as a JSON object"
     )

@@ -14,6 +14,7 @@ from shlex import quote
 from typing import BinaryIO, Final
 
 from kvorum.base.file_errors import using
+from kvorum.base.quantities import counted
 from kvorum.base.reporting import Reporter
 from kvorum.client.dynamodb import ItemTable
 from kvorum.client.ops.control_requests import make_table_request
@@ -41,7 +42,7 @@ from kvorum.importer.writer import PROBLEMS_SHOWN, ClusterFailed, ImportProgress
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, native_write_refusal
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.status.json_views import counted, text_document
+from kvorum.status.json_views import text_document
 
 # A row is sent again if its write has received no response within this time.
 RESPONSE_TIMEOUT_SECONDS: Final = 60.0
@@ -294,7 +295,7 @@ def _print_warnings(
         )
     for column, rows in warnings.left_out.items():
         what = f"{column!r} was" if column else "the unnamed column was"
-        out.note(f"{name}: {what} not imported ({rows:,} row{'' if rows == 1 else 's'})")
+        out.note(f"{name}: {what} not imported ({counted(rows, 'row')})")
 
 
 def _suggest_numbers(out: Reporter, imports: list[_FileImport], given: tuple[str, ...]) -> None:

@@ -6,11 +6,11 @@ from typing import Annotated, Final
 import msgspec
 
 from kvorum.api.openapi_schemas import documented
+from kvorum.base.quantities import counted
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.load.sizing import DISK_TARGET, FULL, Reason, Sizing, size_region
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.status.json_views import counted
 from kvorum.wire.messages import NodeLoad
 
 NO_ADVICE: Final = {

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
+from kvorum.base.quantities import duration_text
 from kvorum.client.follow.results import ConsumerDescription
 from kvorum.client.inspection_results import TableDescription, describe_tables
 from kvorum.client.ops.control_requests import make_list_tables
 from kvorum.errors import KvorumError
-from kvorum.status.json_views import duration_text
 from kvorum.triggers.backlog import ANY, FEED, TRIGGER, describe_readers
 from kvorum.triggers.letter_counts import LetterCounts, count_dead_letters
 from kvorum.triggers.state.queries import Steps

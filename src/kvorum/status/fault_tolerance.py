@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from kvorum.base.quantities import counted, plural
 from kvorum.client.inspection_results import TableDescription
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.regions import primary_region_of, region_name, views_of
@@ -19,7 +20,6 @@ from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.status.json_views import counted
 from kvorum.status.read_quorums import (
     FALLBACKS_MAX,
     ReadCounts,
@@ -328,7 +328,7 @@ def tables_text(names: list[str]) -> str:
     shown = ", ".join(names[:NAMES_MAX])
     if len(names) > NAMES_MAX:
         shown += f" and {len(names) - NAMES_MAX} more"
-    return f"{'table' if len(names) == 1 else 'tables'} {shown}"
+    return f"{plural('table', len(names))} {shown}"
 
 
 def _zones_text(

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from kvorum.base.quantities import counted
 from kvorum.client.inspection_results import TableDescription
-from kvorum.status.json_views import counted
 
 
 class HiddenTable(msgspec.Struct, frozen=True):

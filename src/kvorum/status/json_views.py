@@ -98,23 +98,6 @@ def context_from_text(text: str) -> bytes:
     return context
 
 
-def counted(number: int, noun: str) -> str:
-    """Return a number with its noun, such as "1 partition" or "1,024 partitions"."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
-def duration_text(microseconds: int) -> str:
-    """Format a duration with at most two units, such as "3 min 5 s"."""
-    seconds = microseconds // 1_000_000
-    if seconds < 60:
-        return f"{seconds} s"
-    minutes, seconds = divmod(seconds, 60)
-    if minutes < 60:
-        return f"{minutes} min {seconds} s"
-    hours, minutes = divmod(minutes, 60)
-    return f"{hours} h {minutes} min" if hours < 48 else f"{hours // 24} d {hours % 24} h"
-
-
 def written_text(clock: int, resolution: int) -> str:
     """Format the time of a write. An atomic table records a Raft log index instead of a time."""
     return f"row {clock}" if resolution == Resolution.ATOMIC else instant_text(clock)

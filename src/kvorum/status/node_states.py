@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from kvorum.api.openapi_schemas import No, Yes, documented, either
+from kvorum.base.quantities import counted, duration_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError, NotAllowed
 from kvorum.model.cluster.member_status import MemberState
@@ -19,7 +20,6 @@ from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
 from kvorum.protocol.replicas.actions import READ, SYNC, WRITE
 from kvorum.status.capacity import Capacity, capacities_of
-from kvorum.status.json_views import counted, duration_text
 from kvorum.status.network_partitions import NetworkPartitions
 from kvorum.status.rebalance_progress import (
     Moves,

@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from kvorum.base.quantities import counted, rough_duration_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
@@ -17,7 +18,6 @@ from kvorum.model.placement.derived_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.machine_spread import plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.report import PlacementReport, combine_reports, evaluate_placement
-from kvorum.status.json_views import counted
 from kvorum.wire.messages import Bottleneck, StatusAnswer
 
 # The records per second that a compiled node typically receives beside a light load. Estimates use
@@ -358,14 +358,3 @@ def _outlook_text(moves: Moves) -> str:
 
 def _unwritable_text(moves: Moves) -> str:
     return f"waiting for nodes that cannot write to their disks: {', '.join(moves.unwritable)}"
-
-
-def rough_duration_text(seconds: float) -> str:
-    """Format a rough estimate of a duration."""
-    if seconds < 10:
-        return "a few seconds"
-    if seconds < 90:
-        return f"about {round(seconds, -1):.0f} seconds"
-    if seconds < 5400:
-        return f"about {seconds / 60:.0f} minutes"
-    return f"about {seconds / 3600:.0f} hours"

@@ -6,18 +6,16 @@ from typing import Final
 import msgspec
 
 from kvorum.base.durations import DAY_US
+from kvorum.base.quantities import counted, lag_text, rough_duration_text, size_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology
-from kvorum.status.json_views import counted, duration_text
-from kvorum.status.rebalance_progress import rough_duration_text, seconds_to_finish
+from kvorum.status.rebalance_progress import seconds_to_finish
 from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, StatusAnswer
 
 # A node is given this many microseconds after its start to connect to its peers.
 STARTUP_GRACE_US: Final = 5_000_000
-# A replication lag below this limit is displayed in tenths of a second.
-PRECISE_LAG_MAX_US: Final = 2_000_000
 HOUR_US: Final = 3_600_000_000
 Answers = Mapping[str, StatusAnswer]  # The statuses of the nodes that responded, by name.
 
@@ -118,7 +116,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
         unheard=unreachable,
         behind_us=lag_us,
         kept_bytes=sum(report.kept_bytes for report in reports),
-        text=_state_text(topology, statuses, responding, complete) or _lag_text(lag_us),
+        text=_state_text(topology, statuses, responding, complete) or lag_text(lag_us),
         last_lag_us=last_lag_into(topology, answers, name),
         atomic_lag_us=atomic_lag_us,
         last_atomic_lag_us=last_atomic_lag_us,
@@ -144,12 +142,6 @@ def _state_text(
         return ""
     remaining = rough_duration_text(seconds_to_finish(responding.values(), statuses))
     return f"catching up, {remaining} left; other regions serve some reads"
-
-
-def _lag_text(lag_us: int) -> str:
-    if lag_us < PRECISE_LAG_MAX_US:
-        return f"{lag_us / 1_000_000:.1f} s" if lag_us >= 0 else "unknown"
-    return duration_text(lag_us)
 
 
 def _unreachable_from(
@@ -218,7 +210,7 @@ def tombstone_growth_text(statuses: Statuses) -> str:
         return ""
     days, node, region = min(estimates, key=lambda estimate: estimate[0])
     return (
-        f"node {node} keeps {region.kept_bytes / 1e9:.1f} GB of tombstones until region "
+        f"node {node} keeps {size_text(region.kept_bytes)} of tombstones until region "
         f"{region.name} has caught up; at this rate, its disk will be full in "
         f"{counted(round(days), 'day')}"
     )

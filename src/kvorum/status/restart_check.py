@@ -11,13 +11,13 @@ from typing import Final
 
 import msgspec
 
+from kvorum.base.quantities import counted, duration_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.replicas.actions import MAJORITY, READ_QUORUM, REPORTED
 from kvorum.status.fault_tolerance import Tables, impact_of_one_failure
-from kvorum.status.json_views import counted, duration_text
 from kvorum.status.network_partitions import NetworkPartitions
 from kvorum.status.node_states import (
     certificate_text,

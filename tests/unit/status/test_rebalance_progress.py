@@ -3,16 +3,11 @@
 import msgspec
 import pytest
 
+from kvorum.base.quantities import rough_duration_text
 from kvorum.errors import NoNodeReachable
 from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.cluster.topology import Member
-from kvorum.status.rebalance_progress import (
-    Moves,
-    moves_of,
-    moves_text,
-    planned_transfers,
-    rough_duration_text,
-)
+from kvorum.status.rebalance_progress import Moves, moves_of, moves_text, planned_transfers
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 from tests.support.mentions import assert_mentions

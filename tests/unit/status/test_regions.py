@@ -134,7 +134,7 @@ def test_region_report_shows_replication_lag_and_tombstone_growth(answer: Status
     assert regions_of(TWO_REGIONS, of_us(90_000_000))[1].text == "1 min 30 s"
     assert tombstone_growth_text(of_us(90_000_000, 10**9)) == ""
     text = tombstone_growth_text(of_us(24 * 3_600_000_000, 10**9))
-    assert_mentions(text, "node a", "1.0 GB", "region us", "1,000 days")
+    assert_mentions(text, "node a", "953.7 MiB", "region us", "1,000 days")
 
 
 def test_new_region_reports_estimated_time_to_catch_up(answer: StatusAnswer) -> None:

@@ -11,6 +11,7 @@ from kvorum.backup.continuous.log_file import Span
 from kvorum.backup.continuous.periods import local_text, time_of
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.stores.store import Store
+from kvorum.base.quantities import plural
 
 FOLDER: Final = "accepted-losses"
 
@@ -37,7 +38,7 @@ class DataLoss(NamedTuple):
         nodes = self.nodes
         return (
             f"at {local_text(self.time)}, the backup service found that the data of "
-            f"node{'s' if len(nodes) > 1 else ''} {', '.join(nodes)} was lost, so later restore "
+            f"{plural('node', len(nodes))} {', '.join(nodes)} was lost, so later restore "
             "points may lack earlier writes"
         )
 

@@ -18,6 +18,7 @@ from kvorum.backup.formats.manifest import readable_manifests
 from kvorum.backup.repository import backups_in
 from kvorum.backup.stores.location import BackupPath, store_of
 from kvorum.backup.stores.store import Store
+from kvorum.base.quantities import plural
 
 FILE: Final = "kvorum-backup.disks"
 
@@ -33,7 +34,7 @@ class LossBeforeBackup(msgspec.Struct):
     def description(self) -> str:
         finding = f"{FILE} was unreadable, and could not rule out a loss"
         if nodes := self.nodes:
-            finding = f"the data of node{'s' if len(nodes) > 1 else ''} {', '.join(nodes)} was lost"
+            finding = f"the data of {plural('node', len(nodes))} {', '.join(nodes)} was lost"
         return (
             f"at {local_text(self.time)}, a backup found that {finding}, so it and later backups "
             "may lack earlier writes"

@@ -26,6 +26,7 @@ from kvorum.backup.restoring.record_writer import RecordWriter
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.restoring.trigger_state import with_new_table_ids
 from kvorum.backup.saved_users import Keys, RestoredUsers, restore_users
+from kvorum.base.quantities import plural
 from kvorum.base.retry import Retry
 from kvorum.client.inspection_results import TableDescription, answers_in, describe_tables
 from kvorum.client.ops.control_requests import ControlRequest, make_create_table, make_list_tables
@@ -209,7 +210,7 @@ class Restore:
         if tables:
             more = f" and {len(tables) - TABLES_SHOWN:,} more" if len(tables) > TABLES_SHOWN else ""
             reason = (
-                f"it has the table{'s' if len(tables) > 1 else ''} "
+                f"it has the {plural('table', len(tables))} "
                 f"{', '.join(tables[:TABLES_SHOWN])}{more}. Applications can create tables when "
                 "they connect. If you do not need that data, stop the applications, remove each "
                 "table with `kvorum table drop NAME`, and run the same command again. Otherwise, "

@@ -18,6 +18,7 @@ from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.repository import now_in_utc
 from kvorum.backup.stores.location import BackupPath
 from kvorum.base.overrides import override
+from kvorum.base.quantities import duration_text
 from kvorum.cli.backup.losses import loss_document, show_loss
 from kvorum.cli.backup.output import (
     service_start_errors,
@@ -32,7 +33,6 @@ from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
-from kvorum.status.json_views import duration_text
 
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 

@@ -19,6 +19,7 @@ from kvorum.backup.repository import now_in_utc
 from kvorum.backup.restoring.completeness import lacks_snapshot
 from kvorum.backup.stores.files import describe_error, is_full
 from kvorum.backup.stores.location import BackupPath, own_files
+from kvorum.base.quantities import counted
 from kvorum.cli.backup.continuous import run_service
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.losses import show_loss
@@ -34,7 +35,7 @@ from kvorum.cli.backup.output import (
     warn_if_no_snapshot,
 )
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, directory
-from kvorum.cli.framework.output import out, records_text
+from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 
@@ -252,4 +253,4 @@ def _remove_expired(
 
 
 def _show_progress(percent: int, records: int) -> None:
-    out.progress(f"{percent} %, {records_text(records)} copied")
+    out.progress(f"{percent} %, {counted(records, 'record')} copied")

@@ -24,6 +24,7 @@ from kvorum.backup.restoring.completeness import lacks_snapshot, shortfall_of
 from kvorum.backup.restoring.selection import select
 from kvorum.backup.stores.files import describe_error
 from kvorum.backup.stores.location import BackupPath
+from kvorum.base.quantities import counted, size_text
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.losses import Loss, loss_document, show_loss
 from kvorum.cli.backup.output import (
@@ -34,7 +35,7 @@ from kvorum.cli.backup.output import (
     warn_if_incomplete,
 )
 from kvorum.cli.framework.common_options import directory
-from kvorum.cli.framework.output import out, records_text, size_text
+from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import BackupChoice, local_text
 from kvorum.errors import CommandFailed
 
@@ -80,12 +81,12 @@ def verify(
     shortfall = shortfall_of(manifest, "") if is_partial else ""
     if not checked.damaged:
         verdict = "incomplete" if shortfall else "ok"
-        out.line(f"{verdict}: {records_text(checked.records)} in {opened.path}")
+        out.line(f"{verdict}: {counted(checked.records, 'record')} in {opened.path}")
     warn_if_incomplete(opened.path, manifest)
     if checked.damaged:
         raise CommandFailed(
             f"{checked.damaged:,} parts of {opened.path} are damaged; "
-            f"{records_text(checked.records)} passed the check. "
+            f"{counted(checked.records, 'record')} passed the check. "
             f"{_arrange_repair(opened.path.parent)}. {'; '.join(checked.problems)}"
         )
     if log.problems:
@@ -96,8 +97,8 @@ def verify(
             "the backup service, which then makes a new base backup if it needs one"
         )
     if log.files:
-        files = f"{log.files:,} log file{'' if log.files == 1 else 's'}"
-        out.line(f"ok: {records_text(log.records)} in {files}")
+        files = counted(log.files, "log file")
+        out.line(f"ok: {counted(log.records, 'record')} in {files}")
     # The restore points of a continuous backup can be complete although its newest base is not.
     has_points = at is None and log.files > 0 and manifest.first_log_file > 0
     if shortfall and not (incomplete or has_points):

@@ -14,11 +14,11 @@ from kvorum.backup.restoring.completeness import lacks_snapshot
 from kvorum.backup.stores.files import describe_error, is_full
 from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
+from kvorum.base.quantities import counted, duration_text, plural, size_text
 from kvorum.cli.framework.common_options import directory
-from kvorum.cli.framework.output import out, records_text, size_text
+from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import local_text
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
-from kvorum.status.json_views import duration_text
 
 Source = Annotated[
     str,
@@ -75,7 +75,7 @@ def show_backup(path: BackupPath, manifest: Manifest) -> None:
     out.json(document_of(path, manifest))
     copied = f"{size_text(manifest.copied_bytes)} of {size_text(manifest.bytes)} copied"
     verdict = "incomplete" if lacks_snapshot(manifest) else verdict_of(manifest)
-    out.line(f"{verdict}: {records_text(manifest.records)} in {path}, {copied}")
+    out.line(f"{verdict}: {counted(manifest.records, 'record')} in {path}, {copied}")
     warn_if_incomplete(path, manifest)
 
 
@@ -88,7 +88,7 @@ def show_failure(error: KvorumError, now: datetime, due: datetime | None = None)
 
 
 def show_removed(backups: int) -> None:
-    out.note(f"{backups:,} older backup{'' if backups == 1 else 's'} removed")
+    out.note(f"{counted(backups, 'older backup')} removed")
 
 
 def show_repair(problems: list[str]) -> None:
@@ -139,7 +139,7 @@ def warn_if_incomplete(path: BackupPath, manifest: Manifest) -> None:
     if manifest.is_complete:
         return
     if regions := manifest.missing_regions:
-        where = f"in region{'s' if len(regions) > 1 else ''} {', '.join(regions)}, whose nodes"
+        where = f"in {plural('region', len(regions))} {', '.join(regions)}, whose nodes"
     else:
         where = "by nodes that"
     text = (

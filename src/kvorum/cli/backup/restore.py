@@ -17,6 +17,7 @@ from kvorum.backup.restoring.selection import select
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.saved_users import Keys, RestoredUsers, restore_users
 from kvorum.backup.stores.location import BackupPath
+from kvorum.base.quantities import counted
 from kvorum.base.variables import variable
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.output import (
@@ -30,7 +31,7 @@ from kvorum.cli.backup.output import (
 )
 from kvorum.cli.cluster.user_commands import connection_url
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to, utf8
-from kvorum.cli.framework.output import out, records_text
+from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import BackupChoice, local_text
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, SettingsInvalid
@@ -158,7 +159,7 @@ def restore(
         }
     )
     verdict = "incomplete" if restored.damaged else verdict_of(manifest)
-    out.line(f"{verdict}: {records_text(restored.records)} in {', '.join(restored.tables)}")
+    out.line(f"{verdict}: {counted(restored.records, 'record')} in {', '.join(restored.tables)}")
     _show_users(restorer.users, logins)
     for name, (old, new) in restorer.changed_quorums.items():
         reason = ", so that read and write quorums still overlap" if new.n > old.n else ""
@@ -168,8 +169,8 @@ def restore(
         )
     if restored.expired:
         out.note(
-            f"the count leaves out {records_text(restored.expired)} whose values have expired. To "
-            "recover expired values, restore with --ignore-expiry"
+            f"the count leaves out {counted(restored.expired, 'record')} whose values have "
+            "expired. To recover expired values, restore with --ignore-expiry"
         )
     if restored.damaged:
         raise CommandFailed(
@@ -199,7 +200,7 @@ def _offering_choices(command: list[str], table: str | None) -> Iterator[None]:
 
 
 def _show_sorting(records: int) -> None:
-    out.progress(f"sorting: {records_text(records)} read")
+    out.progress(f"sorting: {counted(records, 'record')} read")
 
 
 def _restore_all(restorer: Restore, client: Client, opened: BackupState, keys: Keys) -> Restored:

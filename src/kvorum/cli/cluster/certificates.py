@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
+from kvorum.base.quantities import counted
 from kvorum.base.variables import SECURE_VARIABLE, variable
 from kvorum.cli.framework.common_options import utf8
 from kvorum.cli.framework.output import out
@@ -92,7 +93,7 @@ def node(
     encoded = node_file(read_cluster_file(Path(file)), name, hosts, days)
     _write_issued(Path(f"{name}.pem"), encoded, file)
     out.json({"file": f"{name}.pem", "node": name, "days": days})
-    out.line(f"{name}.pem: created for node {name}, valid for {days} day{'' if days == 1 else 's'}")
+    out.line(f"{name}.pem: created for node {name}, valid for {counted(days, 'day')}")
     if not hosts:
         out.note(
             "HTTPS clients on other machines will reject this certificate, because it does not "
@@ -129,10 +130,7 @@ def balancer(
     encoded = balancer_file(read_cluster_file(Path(file)), hosts, days)
     _write_issued(Path(BALANCER_FILE), encoded, file)
     out.json({"file": BALANCER_FILE, "hosts": hosts, "days": days})
-    out.line(
-        f"{BALANCER_FILE}: created for {', '.join(hosts)}, valid for {days} "
-        f"day{'' if days == 1 else 's'}"
-    )
+    out.line(f"{BALANCER_FILE}: created for {', '.join(hosts)}, valid for {counted(days, 'day')}")
 
 
 def _write_issued(target: Path, encoded: bytes, cluster_file: str) -> None:

@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from kvorum.cli.framework.output import YELLOW, Styled, out, size_text
+from kvorum.base.quantities import size_text
+from kvorum.cli.framework.output import YELLOW, Styled, out
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.wire.messages import StatusAnswer
 

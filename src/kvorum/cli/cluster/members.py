@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+from kvorum.base.quantities import rough_duration_text, size_text
 from kvorum.base.retry import retry_transient
 from kvorum.cli.cluster.member_selection import members_named, members_to_remove, subject_keys
 from kvorum.cli.cluster.node_statuses import statuses_of, tables_of
@@ -26,7 +27,7 @@ from kvorum.cli.framework.common_options import (
     connect_to,
 )
 from kvorum.cli.framework.member_argument import members_from_texts
-from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent, size_text
+from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.cli.node.settings import write_new
 from kvorum.client.arguments import MemberAction
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -54,7 +55,6 @@ from kvorum.status.rebalance_progress import (
     moves_text,
     planned_transfers,
     present_placement,
-    rough_duration_text,
     seconds_to_move,
     transfers_by_member,
 )

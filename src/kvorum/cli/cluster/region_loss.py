@@ -3,6 +3,7 @@
 from typing import Annotated, Final
 
 from kvorum.base.durations import CURRENT_LAG
+from kvorum.base.quantities import lag_text
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
@@ -10,7 +11,6 @@ from kvorum.errors import BadRequest
 from kvorum.model.cluster.lost_regions import regions_text
 from kvorum.model.cluster.regions import primary_region_of, region_from_text
 from kvorum.model.cluster.topology import Topology
-from kvorum.status.json_views import duration_text
 from kvorum.status.regions import Region, regions_of
 
 Incomplete = Annotated[
@@ -19,7 +19,6 @@ Incomplete = Annotated[
     "Declare a region lost even if no surviving region has all partitions. This loses data.",
 ]
 NOTHING_CHANGED: Final = "nothing was changed"
-PRECISE_LAG_BELOW_US: Final = 60_000_000
 
 
 def declare_lost(
@@ -46,15 +45,6 @@ def declare_lost(
     # With --json, the warning is not printed separately, so include it in the confirmation prompt.
     require_consent(f"{warning}\n{question}" if out.as_json else question, yes, NOTHING_CHANGED)
     return client.recover_topology(regions=regions)
-
-
-def lag_text(lag_us: int) -> str:
-    """Format a replication lag. A negative lag is unknown."""
-    if lag_us < 0:
-        return "unknown"
-    if lag_us >= PRECISE_LAG_BELOW_US:
-        return duration_text(lag_us)
-    return f"{-(-lag_us // 100_000) / 10:.1f} s"  # Rounded up, because the lag is an upper bound.
 
 
 def atomic_lag_note(region: Region) -> str:

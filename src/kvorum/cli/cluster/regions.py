@@ -3,8 +3,9 @@
 from collections.abc import Collection
 from typing import Annotated
 
+from kvorum.base.quantities import lag_text
 from kvorum.cli.cluster.members import NoWait, Undo, leave_outcome, watch_leave, watch_moves
-from kvorum.cli.cluster.region_loss import Incomplete, atomic_lag_note, declare_lost, lag_text
+from kvorum.cli.cluster.region_loss import Incomplete, atomic_lag_note, declare_lost
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,

@@ -8,13 +8,13 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from kvorum.base.quantities import counted
 from kvorum.errors import BadRequest
 from kvorum.features.rebalancing.member_changes import check_replica_count
 from kvorum.model.cluster.machines import machines_of
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import VOLATILE, Member, Topology
 from kvorum.model.cluster.topology_history import with_note
-from kvorum.status.json_views import counted
 from kvorum.wire.messages.membership_changes import MemberChange
 
 

@@ -2,6 +2,7 @@
 
 from typing import Annotated
 
+from kvorum.base.quantities import rough_duration_text
 from kvorum.cli.cluster.members import watch_moves
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
@@ -13,7 +14,7 @@ from kvorum.cli.framework.output import out
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.cluster.topology_history import with_remark
 from kvorum.model.placement.machine_spread import SPREAD_NOTE, crowded_partitions
-from kvorum.status.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
+from kvorum.status.rebalance_progress import planned_transfers, seconds_to_move
 
 
 def spread(

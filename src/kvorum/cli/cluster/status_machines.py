@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 
+from kvorum.base.quantities import counted, duration_text
 from kvorum.cli.cluster.member_selection import kind_of, members_named
 from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -17,7 +18,6 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
 from kvorum.status.fault_tolerance import Tables, impact_of_stopping
-from kvorum.status.json_views import counted, duration_text
 from kvorum.status.node_states import NodeState, commands_of, error_text
 from kvorum.status.restart_check import RestartCheck
 

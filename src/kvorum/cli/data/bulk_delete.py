@@ -10,10 +10,11 @@ from itertools import chain
 from typing import Any, Final
 
 from kvorum.api.openapi_schemas import bytes_document
+from kvorum.base.quantities import counted
 from kvorum.cli.data.key_lines import Readings, is_from_json
 from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound
-from kvorum.cli.framework.output import json_line, out, records_text, require_consent, shown
+from kvorum.cli.framework.output import json_line, out, require_consent, shown
 from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE, printed_warnings
 from kvorum.client.arguments import BYTES, KEY_BYTES_MAX
 from kvorum.client.listing import Listing, RangeWalk, range_query
@@ -27,7 +28,6 @@ from kvorum.errors import (
     SettingsInvalid,
     TooLarge,
 )
-from kvorum.status.json_views import counted
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
 from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
@@ -160,7 +160,7 @@ class BulkDelete:
             raise NotFound(f"{NOTHING_DELETED}: table {name!r} has no such key")
         amount = counted(len(keys), "key")
         if len(records) > len(keys):
-            amount += f" with {records_text(len(records))}"
+            amount += f" with {counted(len(records), 'record')}"
         selection = f"{amount} of table {name!r} {_examples(keys)}"
         if yes:
             out.note(f"deleting {selection}")
@@ -197,8 +197,9 @@ class BulkDelete:
                 raise errors[0]
             if errors:
                 raise CommandFailed(
-                    f"only {deleted:,} of {records_text(len(records))} are known to be deleted; "
-                    f"run the command again to delete the others. The first failure: {errors[0]}"
+                    f"only {deleted:,} of {counted(len(records), 'record')} are known to be "
+                    "deleted; run the command again to delete the others. The first failure: "
+                    f"{errors[0]}"
                 )
             out.count(deleted, deleted / len(records))
 

@@ -3,6 +3,7 @@
 from typing import Annotated
 
 from kvorum.api.openapi_schemas import bytes_document
+from kvorum.base.quantities import counted
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, TableName, Yes, connect_to
 from kvorum.cli.framework.output import out, require_consent, shown
 from kvorum.cli.framework.time_arguments import local_text
@@ -24,10 +25,6 @@ def _letters_of(client: Client, table: str, name: str) -> DeadLetters:
     letters = DeadLetters(client, table, name)
     letters.check_known()
     return letters
-
-
-def _counted(count: int) -> str:
-    return f"{count:,} dead letter{'' if count == 1 else 's'}"
 
 
 def list_letters(table: TableName, name: TriggerName, nodes: Nodes = DEFAULT_NODES) -> None:
@@ -94,13 +91,14 @@ def retry(
         letters = _letters_of(client, table, name)
         chosen = letters.select(ids or None)
         count = letters.retry(chosen, force=force)
-    out.line(f"queued {_counted(count)} for the trigger {name} to retry")
+    out.line(f"queued {counted(count, 'dead letter')} for the trigger {name} to retry")
     superseded = len(chosen) - count
     out.json({"queued": count, "superseded": superseded})
     if superseded:
         raise CommandFailed(
-            f"skipped {_counted(superseded)}, because newer changes of the same keys have been "
-            "delivered. Use `kvorum dead-letters discard`, or --force to deliver the old changes"
+            f"skipped {counted(superseded, 'dead letter')}, because newer changes of the same "
+            "keys have been delivered. Use `kvorum dead-letters discard`, or --force to deliver "
+            "the old changes"
         )
 
 
@@ -120,11 +118,11 @@ def discard(
         chosen = letters.select(ids or None)
         if chosen:
             require_consent(
-                f"The trigger {name} will never handle the changes in {_counted(len(chosen))}. "
-                "Discard them?",
+                f"The trigger {name} will never handle the changes in "
+                f"{counted(len(chosen), 'dead letter')}. Discard them?",
                 yes,
                 "nothing was discarded",
             )
         count = letters.discard(chosen)
-    out.line(f"discarded {_counted(count)}")
+    out.line(f"discarded {counted(count, 'dead letter')}")
     out.json({"discarded": count})

@@ -4,12 +4,12 @@ Each owner reads its local record without read repair, so the command changes no
 are then merged, as for a get, to find out which replicas are out of date.
 """
 
+from kvorum.base.quantities import duration_text
 from kvorum.base.terminal_text import escaped_line
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, RecordName, connect_to
 from kvorum.cli.framework.output import GREEN, YELLOW, Styled, out, shown
 from kvorum.model.records.version_vector import counter_of
 from kvorum.status.explain import ShownReplica, ShownValue, explain_document
-from kvorum.status.json_views import duration_text
 
 
 def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:

@@ -18,6 +18,7 @@ from typing import Annotated, Any, BinaryIO, Final
 import msgspec
 
 from kvorum.base.operating_system import create_private
+from kvorum.base.quantities import counted
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     AllowIncomplete,
@@ -30,7 +31,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
     tables_named,
 )
-from kvorum.cli.framework.output import out, records_text, typed_bytes
+from kvorum.cli.framework.output import out, typed_bytes
 from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.arguments import BYTES
@@ -140,7 +141,7 @@ def export(
         file_is_table_name = to_file and table == DEFAULT_TABLE != file and _is_table(client, file)
     if to_file:
         out.json({"file": text_document(file), "records": count})
-        out.line(f"ok: {records_text(count)} in {file}")
+        out.line(f"ok: {counted(count, 'record')} in {file}")
     if file_is_table_name:
         out.note(
             f"the table {table} was exported to a file named {file}. If you meant to export "

@@ -2,6 +2,7 @@
 
 from typing import Annotated
 
+from kvorum.base.quantities import size_text
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     Limit,
@@ -12,7 +13,7 @@ from kvorum.cli.framework.common_options import (
     tables_named,
     utf8,
 )
-from kvorum.cli.framework.output import out, require_consent, size_text
+from kvorum.cli.framework.output import out, require_consent
 from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.arguments import table_id_bytes
 from kvorum.client.inspection_results import TableDescription

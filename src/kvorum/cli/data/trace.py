@@ -4,6 +4,7 @@ from typing import Annotated
 
 from msgspec import to_builtins
 
+from kvorum.base.quantities import counted
 from kvorum.cli.data.key_commands import (
     WRITE_BLINDLY,
     Blind,
@@ -169,9 +170,7 @@ def summary(events: list[TraceEvent], topology: Topology) -> str:
     hedged = sum(event.what == "hedged" for event in events)
     parts = [f"responded after {responded_at_us / 1000:.1f} ms"]
     if hedged:
-        parts.append(
-            f"{hedged} hedged request{'' if hedged == 1 else 's'} sent because a replica was slow"
-        )
+        parts.append(f"{counted(hedged, 'hedged request')} sent because a replica was slow")
     if late_nodes:
         parts.append(f"{', '.join(late_nodes)} finished after the response was sent")
     return "; ".join(parts)

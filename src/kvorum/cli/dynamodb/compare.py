@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from threading import Event
 from typing import Annotated, Any, Final, get_args
 
+from kvorum.base.quantities import counted
 from kvorum.cli.dynamodb.endpoint_options import Endpoints, connected
 from kvorum.cli.framework.error_handling import OK, REFUSED
 from kvorum.cli.framework.output import out
@@ -188,7 +189,7 @@ def _report(
         "repaired": "all differences were repaired",
         "changing": "no difference was found",
         "same_id": "the table may have been compared with itself, without a difference",
-        "different": f"{differences:,} difference{'' if differences == 1 else 's'}",
+        "different": counted(differences, "difference"),
     }[outcome]
     parts = [verdict]
     # After an early stop, a count of 0 would look like an empty table.

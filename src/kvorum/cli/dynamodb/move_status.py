@@ -1,11 +1,13 @@
 """Shows the stage, the lag and the time left of each table."""
 
 import time
+from math import ceil
 from typing import Final
 
+from kvorum.base.quantities import duration_text
 from kvorum.cli.framework.output import out
 from kvorum.dynamodb.move.progress import Progress, Stage
-from kvorum.dynamodb.move.remote.table import RemoteTable, duration_text
+from kvorum.dynamodb.move.remote.table import RemoteTable
 from kvorum.dynamodb.move.table_move import TableMove
 
 # How often the status is printed as a line of its own, for logs. A terminal always shows it.
@@ -54,9 +56,9 @@ class _TableStatus:
             total = max(current.items, move.source.item_count)
             parts.append(f"{current.items:,} of about {total:,} items")
             if seconds_left := self._seconds_left(current.stage, current.items, total):
-                parts.append(f"about {duration_text(seconds_left)} left")
+                parts.append(f"about {duration_text(ceil(seconds_left) * 1_000_000)} left")
         if lag is not None and current.stage != Stage.CUT_OVER:
-            parts.append(f"lag {duration_text(lag)}")
+            parts.append(f"lag {duration_text(ceil(lag) * 1_000_000)}")
         text = ", ".join(parts)
         if is_new or (now - self._printed_at > LINE_SECONDS and current.stage != Stage.CUT_OVER):
             self._printed_at = now

@@ -10,6 +10,7 @@ from threading import Lock
 from typing import Annotated, Any, Final, NamedTuple
 
 from kvorum.base.file_errors import using
+from kvorum.base.quantities import counted
 from kvorum.cli.dynamodb.emulator import Parameters, SeedFolder, table_loader
 from kvorum.cli.framework.error_handling import REFUSED
 from kvorum.cli.framework.output import BOLD, RED, Styled, out
@@ -25,7 +26,7 @@ from kvorum.dynamodb.check.command.process import SHARED_DYNALITE, Settings, run
 from kvorum.dynamodb.check.command.worker_nodes import NO_WORKER, WorkerNodes
 from kvorum.dynamodb.check.report import finding_lines, mistake_lines, title_of
 from kvorum.dynamodb.check.strict.accepted_findings import AcceptedFindings
-from kvorum.dynamodb.check.strict.findings import counted, how_to_accept, write_document
+from kvorum.dynamodb.check.strict.findings import how_to_accept, write_document
 from kvorum.dynamodb.check.table_mistakes import by_error
 from kvorum.dynamodb.emulator.behaviors import Behavior, behaviors_named
 from kvorum.errors import CommandFailed, SettingsInvalid

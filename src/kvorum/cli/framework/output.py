@@ -22,6 +22,7 @@ from typing import Final, TextIO
 from msgspec import to_builtins
 
 from kvorum.base.operating_system import TERMINAL_DEVICE
+from kvorum.base.quantities import counted
 from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, escaped_value
 from kvorum.base.text_encoding import cut_text
 from kvorum.cli.framework.stdio import (
@@ -115,7 +116,7 @@ class Output:
     def count(self, records: int, share: float = 0.0) -> None:
         """Show the number of processed records as progress, and the completed fraction if known."""
         if monotonic() - self._counted_at > COUNTED_EVERY_SECONDS:
-            self.progress(f"{records_text(records)}{f', {share:.0%}' if share else ''}")
+            self.progress(f"{counted(records, 'record')}{f', {share:.0%}' if share else ''}")
             self._counted_at = monotonic()
 
     def clear_progress(self) -> None:
@@ -219,19 +220,6 @@ def quoted(typed: str) -> str:
         return repr(data.decode())
     except UnicodeDecodeError:
         return f"'{escaped_bytes(data)}'"
-
-
-def records_text(count: int) -> str:
-    return f"{count:,} record{'' if count == 1 else 's'}"
-
-
-def size_text(size: int) -> str:
-    scaled = float(size)
-    for unit in ("B", "KiB", "MiB"):
-        if scaled < 1024:
-            return f"{scaled:.0f} {unit}" if unit == "B" else f"{scaled:.1f} {unit}"
-        scaled /= 1024
-    return f"{scaled:.1f} GiB"
 
 
 def acks_text(topology: Topology, acks: Sequence[Ack]) -> str:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.base.backoff import Backoff
+from kvorum.base.quantities import rough_duration_text
 from kvorum.base.retry import retry_transient
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
@@ -49,7 +50,7 @@ from kvorum.server.disk.engine_registry import BUILT_IN
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.disk.folders import STORE_FOLDER, engine_folder
 from kvorum.server.net.listen import check_reachable
-from kvorum.status.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
+from kvorum.status.rebalance_progress import planned_transfers, seconds_to_move
 from kvorum.storage.engine import StorageError
 from kvorum.storage.identity import Identity, read_identity
 

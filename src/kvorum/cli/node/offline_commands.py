@@ -3,8 +3,9 @@
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from kvorum.base.quantities import counted, size_text
 from kvorum.cli.framework.common_options import directory, engine_name
-from kvorum.cli.framework.output import out, records_text, size_text
+from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import SettingsFile, read_config
 
 if TYPE_CHECKING:
@@ -101,4 +102,6 @@ def migrate_engine(
         out.line(f"ok: {data} already uses {to}")
     else:
         resumed = " (resumed an earlier migration)" if moved.resumed else ""
-        out.line(f"ok: {records_text(moved.records)} moved from {moved.engine} to {to}{resumed}")
+        out.line(
+            f"ok: {counted(moved.records, 'record')} moved from {moved.engine} to {to}{resumed}"
+        )

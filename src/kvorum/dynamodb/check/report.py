@@ -7,7 +7,8 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final, TypedDict
 
-from kvorum.dynamodb.check.strict.findings import SHOWN_MAX, counted, description_of, place_of
+from kvorum.base.quantities import counted
+from kvorum.dynamodb.check.strict.findings import SHOWN_MAX, description_of, place_of
 
 TESTS_SHOWN_MAX: Final = 5
 # The parts of a message that differ between tests, such as generated names.

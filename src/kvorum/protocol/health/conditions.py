@@ -20,6 +20,7 @@ the request path the component that has them enforces them, as the store does by
 from collections.abc import Callable, Iterable
 from enum import Enum
 
+from kvorum.base.quantities import counted
 from kvorum.protocol.replicas.actions import (
     ALL_REQUESTS,
     APPEND,
@@ -95,7 +96,7 @@ class Condition(Enum):
 def restriction_of(condition: Condition, reason: str, count: int, bitmap: bytes) -> Restriction:
     """Describe a condition in ``count`` partitions. An empty ``bitmap`` means the whole node."""
     forbids, text = condition.value
-    partitions = f"{count:,} partition{'' if count == 1 else 's'}"
+    partitions = counted(count, "partition")
     text = text.format(reason=reason, partitions=partitions)
     return Restriction(condition.name.lower(), forbids, bitmap, text)
 

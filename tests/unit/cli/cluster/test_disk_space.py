@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
+from kvorum.base.quantities import size_text
 from kvorum.cli.cluster.disk_space import LMDB_RECORDS_MAX, show_disk_space
-from kvorum.cli.framework.output import size_text
 from tests.support.fakes.recording import OneNode
 from tests.support.mentions import assert_mentions
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from kvorum.base.quantities import lag_text
 from kvorum.cli import main
 from kvorum.cli.cluster import members
-from kvorum.cli.cluster.region_loss import lag_text
 from kvorum.errors import BadRequest, OutcomeUnknown
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.status.availability import atomic_outages, unavailable_tables
@@ -338,7 +338,3 @@ def test_status_through_a_fenced_region_reports_no_outage_elsewhere_and_suggests
     assert {region.partitions_whole for region in regions_of(before, statuses)} == {
         before.ring_size
     }
-
-
-def test_lag_is_rounded_up() -> None:
-    assert [lag_text(lag) for lag in (-1, 1, 410_000)] == ["unknown", "0.1 s", "0.5 s"]

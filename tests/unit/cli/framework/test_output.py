@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from kvorum.cli.framework import output
-from kvorum.cli.framework.output import RED, Styled, out, shown, size_text
-from kvorum.status.json_views import duration_text, instant_text
+from kvorum.cli.framework.output import RED, Styled, out, shown
+from kvorum.status.json_views import instant_text
 
 
 @pytest.fixture
@@ -163,14 +163,10 @@ def test_truncation_does_not_split_characters(character: str) -> None:
         assert text.strip("x.") == character * ((40 - before) // len(character.encode()))
 
 
-def test_times_and_sizes_are_formatted_for_humans() -> None:
+def test_times_are_formatted_for_humans() -> None:
     assert instant_text(0) == ""
     assert instant_text(1_700_000_000_123_456) == "2023-11-14 22:13:20.123Z"
     assert instant_text(1 << 63) == str(1 << 63)
-    assert duration_text(59_999_999) == "59 s"
-    assert duration_text(3_599_000_000) == "59 min 59 s"
-    assert duration_text(50 * 3_600_000_000) == "2 d 2 h"
-    assert [size_text(size) for size in (0, 1536, 5 << 30)] == ["0 B", "1.5 KiB", "5.0 GiB"]
 
 
 def test_progress_is_shown_only_on_terminal_and_erased_by_output(

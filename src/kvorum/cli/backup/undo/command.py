@@ -20,6 +20,7 @@ from kvorum.backup.undo.period import surrounding_points
 from kvorum.backup.undo.plan import Plan, Selection
 from kvorum.backup.undo.reverter import Outcome, Reverter, TableUndo
 from kvorum.base.file_errors import using
+from kvorum.base.quantities import counted
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.output import note_oldest_expiry
 from kvorum.cli.backup.undo.report import Report
@@ -33,7 +34,7 @@ from kvorum.cli.framework.common_options import (
     directory,
     utf8,
 )
-from kvorum.cli.framework.output import out, records_text, require_consent, typed_bytes
+from kvorum.cli.framework.output import out, require_consent, typed_bytes
 from kvorum.cli.framework.time_arguments import Moment, local_text
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
@@ -346,7 +347,7 @@ def _confirm(preview: Report, tables: list[TableUndo]) -> None:
     out.clear_progress()
     names = ", ".join(table.name for table in tables)
     question = (
-        f"The current contents of {records_text(preview.writes)} in {names} will be lost "
+        f"The current contents of {counted(preview.writes, 'record')} in {names} will be lost "
         f"({preview.summary}). Continue?"
     )
     require_consent(question, False, "nothing was reverted")
@@ -363,8 +364,8 @@ def _run(reverter: Reverter, plan: Plan, report: Report, lists_keys: bool) -> No
     except (KeyboardInterrupt, KvorumError):
         if not report.dry_run:
             out.note(
-                f"stopped after reverting at least {records_text(report.writes)}; run the command "
-                "again with the same times to finish. Nothing is reverted twice"
+                f"stopped after reverting at least {counted(report.writes, 'record')}; run the "
+                "command again with the same times to finish. Nothing is reverted twice"
             )
         raise
 
@@ -382,11 +383,11 @@ def _finish(report: Report, dry_run: bool, is_strict: bool, times: dict[str, str
         out.note(f"keys in conflict were written again after the period. {CONFLICT_ADVICE}")
     if failed:
         raise CommandFailed(
-            f"the earlier contents of {records_text(failed)} cannot be restored, for example "
+            f"the earlier contents of {counted(failed, 'record')} cannot be restored, for example "
             f"{report.first_failure}. Remove the cause, and run the command again"
         )
     if conflicts and is_strict:
         raise CommandFailed(
-            f"the undo is incomplete, because clients wrote {records_text(conflicts)} while it "
-            f"ran. A transaction may be reverted only in part. {CONFLICT_ADVICE}"
+            f"the undo is incomplete, because clients wrote {counted(conflicts, 'record')} while "
+            f"it ran. A transaction may be reverted only in part. {CONFLICT_ADVICE}"
         )

@@ -8,10 +8,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from kvorum.base.quantities import counted
 from kvorum.dynamodb.check.command.calls import Call, generic_lines, specific_line
 from kvorum.dynamodb.check.report import GENERATED
 from kvorum.dynamodb.check.strict.call_sites import Line
-from kvorum.dynamodb.check.strict.findings import counted, place_of
+from kvorum.dynamodb.check.strict.findings import place_of
 from kvorum.dynamodb.emulator.behaviors import Behavior
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final, TypedDict
 
 import pytest
 
+from kvorum.base.quantities import counted
 from kvorum.dynamodb.check.repeated.proof import Conclusion
 from kvorum.dynamodb.check.report import (
     Failure,
@@ -23,7 +24,6 @@ from kvorum.dynamodb.check.strict.findings import (
     Finding,
     FindingList,
     Place,
-    counted,
     how_to_accept,
     write_document,
 )

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
+from kvorum.base.quantities import counted
+
 SHOWN_MAX: Final = 20
 # The file, or the problem if the file is unknown, and the line number and behavior.
 Place = tuple[str, int, str]
@@ -131,7 +133,3 @@ def how_to_accept(findings: list[dict[str, Any]], comment: str = "#") -> Iterato
     if known := next((one for one in findings if one["file"]), None):
         mark = f"{comment} kvorum: accept {known['behavior']}"
         yield f"To accept a finding, mark its line, as in: {mark}"
-
-
-def counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"

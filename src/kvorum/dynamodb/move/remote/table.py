@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from kvorum.base.backoff import Backoff
+from kvorum.base.quantities import duration_text
 from kvorum.dynamodb.move.remote.equality import Keys
 from kvorum.dynamodb.move.remote.errors import RequestFailed
 from kvorum.dynamodb.move.remote.pacing import Pacer, capacity_of
@@ -267,12 +268,5 @@ def cost_text(table: RemoteTable, units: int) -> str:
     rate = f"at most {table.reads.ceiling:,g} read units per second"
     if not table.item_count:
         return f"{rate}; the table does not report a size, so the total is unknown"
-    seconds = units / table.reads.ceiling
-    return f"about {units:,} read units, {rate}, which takes at least {duration_text(seconds)}"
-
-
-def duration_text(seconds: float) -> str:
-    for unit, length in (("days", 86_400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds / length:,.0f} {unit}"
-    return f"{ceil(seconds)} s"
+    duration = duration_text(ceil(units / table.reads.ceiling) * 1_000_000)
+    return f"about {units:,} read units, {rate}, which takes at least {duration}"

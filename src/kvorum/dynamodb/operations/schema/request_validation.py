@@ -24,6 +24,7 @@ from typing import (
 import msgspec
 from msgspec import Meta
 
+from kvorum.base.quantities import counted
 from kvorum.dynamodb.operations.errors import Failure, invalid
 from kvorum.dynamodb.operations.schema import incremental_json
 from kvorum.dynamodb.operations.schema.attribute_values import expect, too_deep, typed
@@ -127,8 +128,7 @@ def validation_error(violations: list[str]) -> Failure:
     """Return the ValidationException that lists these constraint violations."""
     count = len(violations)
     return invalid(
-        f"{count} validation error{'s' if count > 1 else ''} detected: "
-        + "; ".join(violations[:VIOLATIONS_MAX])
+        f"{counted(count, 'validation error')} detected: " + "; ".join(violations[:VIOLATIONS_MAX])
     )
 
 
