@@ -15,13 +15,13 @@ from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.restoring.purpose import announce
 from kvorum.backup.restoring.restore import Restored
 from kvorum.backup.restoring.state import BackupState
-from kvorum.cli.backup.dynamodb_expiry import is_past_ttl
 from kvorum.cli.framework.output import out
 from kvorum.client.sync_client import Client
 from kvorum.client.user_types import encode_limits
 from kvorum.dynamodb.native_access import run_operation
-from kvorum.dynamodb.operations.leader_functions import json_of
+from kvorum.dynamodb.operations.leader_functions import decode_item, json_of
 from kvorum.dynamodb.operations.store.catalog import DESCRIPTIONS_KEY, TableRecord
+from kvorum.dynamodb.operations.store.index_maintenance import expiry_of
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTable
 from kvorum.importer.dynamodb_items import ItemWriter
 from kvorum.importer.row_mapping import Row, RowValue
@@ -186,3 +186,13 @@ class TableRestore:
                 self.expired += 1
             else:
                 yield Row(number, *key, [RowValue(item, "", 0)])
+
+
+def is_past_ttl(item: bytes, attribute: str, wall: int) -> bool:
+    """Return whether a time to live on ``attribute`` deletes an item that is written now."""
+    if not (item and attribute):
+        return False
+    decoded = decode_item(item)
+    # With the time 0, ``expiry_of`` does not postpone a time in the past.
+    is_valid = expiry_of(decoded, attribute, wall // 1_000_000) > 0
+    return is_valid and expiry_of(decoded, attribute, 0) <= wall

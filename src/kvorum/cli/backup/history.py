@@ -13,8 +13,7 @@ from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.repository import find_backup
 from kvorum.backup.undo.contents import contents_of, visible_in
 from kvorum.cli.backup.location import KeyFile, open_location
-from kvorum.cli.backup.output import file_errors_as
-from kvorum.cli.data.contents_output import contents_text, entry_document
+from kvorum.cli.backup.output import contents_text, entry_document, file_errors_as
 from kvorum.cli.data.export import json_text
 from kvorum.cli.framework.common_options import directory, utf8
 from kvorum.cli.framework.output import out, shown, typed_bytes

@@ -14,11 +14,15 @@ from kvorum.backup.restoring.completeness import lacks_snapshot
 from kvorum.backup.stores.files import describe_error, is_full
 from kvorum.backup.stores.location import BackupPath, own_files
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
+from kvorum.backup.undo.contents import Contents, Entry
 from kvorum.base.quantities import counted, duration_text, plural, size_text
+from kvorum.cli.data.export import expiry_time, json_text
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import local_text
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import unpack_field
 
 Source = Annotated[
     str,
@@ -167,3 +171,28 @@ def note_oldest_expiry(manifest: Manifest) -> None:
         f"values that had expired when the cluster was copied at {local_text(manifest.began)} may "
         "be missing; choose an earlier time to recover those"
     )
+
+
+def contents_text(resolution: Resolution, contents: Contents) -> bytes:
+    parts = []
+    for data, _, expiry in contents:
+        part = b"=".join(unpack_field(data)) if resolution is Resolution.MAP else data
+        suffix = f" (expires {local_text(expiry_time(expiry))})" if expiry else ""
+        parts.append(part + suffix.encode())
+    return b", ".join(parts) if parts else b"(none)"
+
+
+def entry_document(resolution: Resolution, is_item: bool, entry: Entry) -> dict[str, object]:
+    if is_item:
+        return {"item": msgspec.json.decode(entry.data)}
+    document: dict[str, object] = {}
+    data = entry.data
+    if resolution is Resolution.MAP:
+        name, data = unpack_field(data)
+        document["field"] = json_text(name)
+    document["value"] = json_text(data)
+    if entry.content_type:
+        document["content_type"] = json_text(entry.content_type)
+    if entry.expiry:
+        document["expires_at"] = expiry_time(entry.expiry).isoformat()
+    return document

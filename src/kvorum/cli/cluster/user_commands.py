@@ -4,8 +4,7 @@ from typing import Annotated, NamedTuple
 
 from kvorum.base.variables import SECURE_VARIABLE, variable
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Limit, Nodes, Rate, connect_to
-from kvorum.cli.framework.output import out
-from kvorum.cli.framework.read_warnings import printed_warnings
+from kvorum.cli.framework.output import out, printed_warnings
 from kvorum.client.net.credentials import format_connection_url, read_connection_config
 from kvorum.client.sync_client import Client
 from kvorum.client.user_types import LEVELS, User, UserAction, UserChanged

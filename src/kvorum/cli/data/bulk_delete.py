@@ -14,8 +14,14 @@ from kvorum.base.quantities import counted
 from kvorum.cli.data.key_lines import Readings, is_from_json
 from kvorum.cli.framework.common_options import table_named
 from kvorum.cli.framework.error_handling import NotFound
-from kvorum.cli.framework.output import json_line, out, require_consent, shown
-from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE, printed_warnings
+from kvorum.cli.framework.output import (
+    PARTIAL_READ_NOTE,
+    json_line,
+    out,
+    printed_warnings,
+    require_consent,
+    shown,
+)
 from kvorum.client.arguments import BYTES, KEY_BYTES_MAX
 from kvorum.client.listing import Listing, RangeWalk, range_query
 from kvorum.client.results import Stored

@@ -12,8 +12,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
     utf8,
 )
-from kvorum.cli.framework.output import out, require_consent
-from kvorum.cli.framework.read_warnings import printed_warnings
+from kvorum.cli.framework.output import out, printed_warnings, require_consent
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES, LEGACY_CONSUMERS

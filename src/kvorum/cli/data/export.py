@@ -31,8 +31,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
     tables_named,
 )
-from kvorum.cli.framework.output import out, typed_bytes
-from kvorum.cli.framework.read_warnings import printed_warnings
+from kvorum.cli.framework.output import out, printed_warnings, typed_bytes
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import Record

@@ -9,7 +9,8 @@ import json
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+from math import isfinite
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, cast
 
 from msgspec import to_builtins
 
@@ -17,7 +18,6 @@ from kvorum.base.bounded_input import read_file, read_stream
 from kvorum.base.config import VALUE_BYTES_LIMIT
 from kvorum.base.file_errors import using
 from kvorum.cli.data.missing_values import no_value_error, with_sort_keys_note
-from kvorum.cli.data.time_to_live import TimeToLive
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -40,10 +40,9 @@ from kvorum.cli.framework.common_options import (
     utf8,
 )
 from kvorum.cli.framework.error_handling import NotFound
-from kvorum.cli.framework.output import acks_text, out, typed_bytes
+from kvorum.cli.framework.output import PARTIAL_READ_NOTE, acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import BadParameter, MissingParameter, Verbatim
-from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE
-from kvorum.client.arguments import JSON, put_options, table_name
+from kvorum.client.arguments import FOREVER, JSON, put_options, table_name
 from kvorum.client.ops.requests import make_change, make_get
 from kvorum.client.results import (
     Found,
@@ -82,6 +81,22 @@ from kvorum.status.json_views import (
 
 if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable
+
+
+class TimeToLive(float):
+    """A time to live, parsed from a number of seconds or the word ``forever``."""
+
+    def __new__(cls, text: str) -> "TimeToLive":
+        if text == "forever":
+            return cast(TimeToLive, FOREVER)
+        try:
+            seconds = super().__new__(cls, text)
+        except ValueError:
+            seconds = None
+        if seconds is None or not isfinite(seconds):
+            raise ValueError("must be a number of seconds, or forever")
+        return seconds
+
 
 OptionalValue = Annotated[
     str | None,

@@ -20,8 +20,7 @@ from kvorum.cli.framework.common_options import (
     connect_to,
     dynamodb_table,
 )
-from kvorum.cli.framework.output import json_line, out, shown, typed_bytes
-from kvorum.cli.framework.read_warnings import printed_warnings
+from kvorum.cli.framework.output import json_line, out, printed_warnings, shown, typed_bytes
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record

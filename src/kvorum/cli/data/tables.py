@@ -13,8 +13,7 @@ from kvorum.cli.framework.common_options import (
     tables_named,
     utf8,
 )
-from kvorum.cli.framework.output import out, require_consent
-from kvorum.cli.framework.read_warnings import printed_warnings
+from kvorum.cli.framework.output import out, printed_warnings, require_consent
 from kvorum.client.arguments import table_id_bytes
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.sync_client import Client
@@ -116,10 +115,8 @@ def set_table(
             )
         else:
             if given:
-                # Imported here, so that other commands don't load the DynamoDB API.
-                from kvorum.cli.backup.dynamodb_expiry import disable_ttl
-
-                disable_ttl(client, items)
+                request = {"TableName": items.name}
+                native_access.run_operation(client, "DisableTimeToLive", request, writes=True)
             changed = native_access.configure(client, items, dict(limit or ()))
         _show(client, changed)
 

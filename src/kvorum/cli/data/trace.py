@@ -26,8 +26,7 @@ from kvorum.cli.framework.common_options import (
     connect_to,
 )
 from kvorum.cli.framework.error_handling import NotFound
-from kvorum.cli.framework.output import YELLOW, Styled, out, typed_bytes
-from kvorum.cli.framework.read_warnings import PARTIAL_READ_NOTE
+from kvorum.cli.framework.output import PARTIAL_READ_NOTE, YELLOW, Styled, out, typed_bytes
 from kvorum.cli.framework.stdio import OutputLost
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.errors import KvorumError, OutcomeUnknown, error_of

@@ -12,10 +12,9 @@ from typing import Annotated, Final
 from kvorum.base.file_errors import using
 from kvorum.base.overrides import override
 from kvorum.base.variables import SECURE_VARIABLE
-from kvorum.cli.framework.common_options import connect_to, directory
+from kvorum.cli.framework.common_options import connect_to, directory, note_substitute_engine
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
-from kvorum.cli.local.substitute_engine import note_substitute_engine
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.serve import ParentDescriptor, ReadyDescriptor, report_ready
 from kvorum.cli.node.settings import SettingsFile, read_address, read_config

@@ -14,8 +14,9 @@ before any other output. Confirmation prompts also go to standard error.
 import json
 import os
 import sys
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic
 from typing import Final, TextIO
 
@@ -34,12 +35,16 @@ from kvorum.cli.framework.stdio import (
     writing,
 )
 from kvorum.client.results import Ack
-from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
+from kvorum.errors import CommandFailed, IncompleteReadWarning, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
 from kvorum.status.json_views import member_name
 
 COUNTED_EVERY_SECONDS: Final = 0.2
 BOLD, DIM, GREEN, YELLOW, RED = "1", "2", "32", "33", "1;31"  # ANSI style codes.
+PARTIAL_READ_NOTE: Final = (
+    "too few up-to-date owners could be read before the write, so a value that only the other "
+    "owners have may survive it"
+)
 
 
 class Styled(str):
@@ -228,3 +233,16 @@ def acks_text(topology: Topology, acks: Sequence[Ack]) -> str:
         f"{member_name(topology, ack.member)} ({ack.level}{', fallback' if ack.fallback else ''})"
         for ack in acks
     )
+
+
+@contextmanager
+def printed_warnings() -> Iterator[list[warnings.WarningMessage]]:
+    """Collect the block's warnings, and print them to standard error, even with ``--json``."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", IncompleteReadWarning)
+        try:
+            yield caught
+        finally:
+            for warning in caught:
+                out.clear_progress()
+                write_line(sys.stderr, f"warning: {warning.message}")

@@ -268,11 +268,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Force-remove a dead node or machine. Data stored only there is lost.",
         ),
         "set-node": Command(
-            "kvorum.cli.cluster.set_node:set_node",
+            "kvorum.cli.cluster.placement:set_node",
             "Change the zone or the weight of a node, or of all nodes of a machine.",
         ),
         "spread": Command(
-            "kvorum.cli.cluster.spread:spread",
+            "kvorum.cli.cluster.placement:spread",
             "Move replicas that share a machine onto different machines.",
         ),
         "topology": Command(

@@ -20,9 +20,9 @@ from tempfile import mkdtemp
 from typing import Annotated, Final
 
 from kvorum.base.retry import ProgressTimeout, retry_transient
+from kvorum.cli.framework.common_options import note_substitute_engine
 from kvorum.cli.framework.output import BOLD, GREEN, RED, Styled, out, shown
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
-from kvorum.cli.local.substitute_engine import note_substitute_engine
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client, Table

@@ -9,13 +9,12 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.cli.cluster.certificates import local_file
-from kvorum.cli.framework.common_options import EngineName, directory
+from kvorum.cli.framework.common_options import EngineName, directory, note_substitute_engine
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology, region_names
 from kvorum.cli.local.network_split import cut_regions, reset_cut_file
 from kvorum.cli.local.scale import Scaling, is_running
 from kvorum.cli.local.scale import scale as scale_cluster
-from kvorum.cli.local.substitute_engine import note_substitute_engine
 from kvorum.cli.node.port_checks import check_native_ports, further_ports, save_ports
 from kvorum.cli.node.settings import DEFAULT_PORTS, SettingsFile, read_config
 from kvorum.errors import CommandFailed, InUse

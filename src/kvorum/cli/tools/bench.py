@@ -12,8 +12,7 @@ from kvorum.cli.framework.common_options import (
     connect_to,
     table_named,
 )
-from kvorum.cli.framework.output import out
-from kvorum.cli.framework.read_warnings import printed_warnings
+from kvorum.cli.framework.output import out, printed_warnings
 from kvorum.errors import SettingsInvalid, UnknownTable
 from kvorum.local.load_generator import Histogram, Load, Measured, merge_histograms
 from kvorum.local.load_processes import run_load

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 from kvorum import __version__
 from kvorum.base.file_errors import using
 from kvorum.base.operating_system import usable_cores
+from kvorum.cli.framework.common_options import note_substitute_engine
 from kvorum.cli.framework.output import BOLD, Styled, out
 from kvorum.errors import CommandFailed
 
@@ -53,7 +54,6 @@ def evaluate(
     that section with Ctrl-C, the report includes the cluster sizes that have finished.
     """
     # Imported here so that --help is fast.
-    from kvorum.cli.local.substitute_engine import note_substitute_engine
     from kvorum.evaluate.experiments import GROWTH, NAMES, run_experiments
     from kvorum.evaluate.report import draw_page
     from kvorum.evaluate.scalability import cost_warning

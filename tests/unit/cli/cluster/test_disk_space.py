@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from kvorum.base.quantities import size_text
-from kvorum.cli.cluster.disk_space import LMDB_RECORDS_MAX, show_disk_space
+from kvorum.cli.cluster.status import LMDB_RECORDS_MAX, show_disk_space
 from tests.support.fakes.recording import OneNode
 from tests.support.mentions import assert_mentions
 

@@ -8,7 +8,7 @@ from unittest.mock import ANY, create_autospec
 
 import pytest
 
-from kvorum.cli.cluster import clear_rollback, members, set_node
+from kvorum.cli.cluster import clear_rollback, members, placement
 from kvorum.cli.cluster.removal_checks import with_state
 from kvorum.cli.framework.output import out
 from kvorum.client.sync_client import Client
@@ -29,7 +29,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(out, "as_json", False)  # Later tests must not inherit --json.
     fake = create_autospec(Client)
     fake.change_member.return_value = fake.recover_topology.return_value = 7
-    for module in (clear_rollback, members, set_node):
+    for module in (clear_rollback, members, placement):
         monkeypatch.setattr(module, "connect_to", lambda *_, **__: nullcontext(fake))
     monkeypatch.setattr(members, "tables_of", lambda *_: [])
     return fake

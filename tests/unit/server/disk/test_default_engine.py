@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from kvorum.base.config import NodeConfig
-from kvorum.cli.local.substitute_engine import note_substitute_engine
+from kvorum.cli.framework.common_options import note_substitute_engine
 from kvorum.errors import SettingsInvalid
 from kvorum.local.child_processes import LocalCluster
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology

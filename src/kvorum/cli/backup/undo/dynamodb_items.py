@@ -10,7 +10,7 @@ from kvorum.backup.undo.contents import NO_CONTENTS, Contents, Entry, visible_in
 from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.base.overrides import override
-from kvorum.cli.backup.dynamodb_expiry import is_past_ttl
+from kvorum.cli.backup.dynamodb_restore import is_past_ttl
 from kvorum.cli.framework.output import shown
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of
 from kvorum.client.ops.requests import Request

@@ -9,8 +9,8 @@ import msgspec
 from kvorum.backup.undo.contents import Contents
 from kvorum.backup.undo.reverter import WRITING_OUTCOMES, KeyResult, Outcome, TableUndo
 from kvorum.base.text_encoding import cut_text
+from kvorum.cli.backup.output import contents_text, entry_document
 from kvorum.cli.backup.undo.dynamodb_items import ItemUndo
-from kvorum.cli.data.contents_output import contents_text, entry_document
 from kvorum.cli.data.export import json_text
 from kvorum.cli.framework.output import out, shown
 

@@ -4,8 +4,8 @@ from kvorum.backup.formats.manifest import Manifest
 from kvorum.backup.undo.native_tables import native_undo
 from kvorum.backup.undo.reverter import TableUndo
 from kvorum.cli.backup.undo.dynamodb_items import ItemUndo
+from kvorum.cli.framework.output import printed_warnings
 from kvorum.cli.framework.parser import nearest
-from kvorum.cli.framework.read_warnings import printed_warnings
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.sync_client import Client
 from kvorum.dynamodb.native_access import find_table
