@@ -206,7 +206,7 @@ class DataFile:
         return self.size
 
     def _compressed(self, frame: _Frame) -> _Frame:
-        distance, packed = self._compressor.compress(frame.body, self.size)
+        distance, packed = self._compressor.compress(frame.body, frame.rows, self.size)
         body = _distance.pack(distance) + packed
         return _Frame(*frame[:4], body, COMPRESSED) if len(body) < len(frame.body) else frame
 
