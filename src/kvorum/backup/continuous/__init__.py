@@ -46,6 +46,9 @@ These alternatives are not used:
   resolution is minutes at best.
 - Daily bases that store only changed records: They repeat what the log has, and reading or pruning
   a leaf would depend on a chain of files.
+- One-time backups that continue the last log: Nodes would keep logs for a backup that may never
+  come, and each backup would depend on all log files since its base. A process that stays alive to
+  hold the lease is this service.
 - Change feeds and ``follow()``: They cost a replicated receipt for each change, stop without the
   primary region, and give no cut.
 - Nodes upload their own logs: Every node needs credentials, every write is stored ``n`` times, and

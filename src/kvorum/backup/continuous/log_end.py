@@ -1,4 +1,7 @@
-"""Records how far the log has reached, outside its folder, so that a missing end is noticed."""
+"""Records how far the log has reached, outside its folder, so that a missing end is noticed.
+
+The service records each log file before it reports any of that file's times as restorable.
+"""
 
 from typing import Final
 
@@ -7,9 +10,6 @@ from kvorum.backup.stores.location import BackupPath
 from kvorum.backup.stores.store import Store
 
 FILE: Final = "kvorum-backup.log-end"
-# A running service updates the file only after this many log files, because buckets charge for
-# each request.
-FILES_PER_UPDATE: Final = 10
 
 
 def record_log_end(store: Store, last_file: int) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import PackedFile
-from kvorum.backup.continuous.log_end import FILES_PER_UPDATE, record_log_end
+from kvorum.backup.continuous.log_end import record_log_end
 from kvorum.backup.continuous.log_file import Cursor, Span, Verdict, log_name
 from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.node_requests import report_restorable
@@ -57,7 +57,6 @@ class LogSaver:
         self._spans = list(timeline.spans)  # The spans that are saved and have not been pruned.
         self._reported_spans: list[Span] | None = None
         self._announced: Verdict | None = None
-        self._next_recorded_file = 0
         self.retries = True  # Whether a failed write is repeated until it succeeds.
         self.last_file = timeline.last_file
         self.cursors: dict[int, Cursor] = {}  # Those of the last saved file.
@@ -96,10 +95,7 @@ class LogSaver:
             try:
                 self._claim.check()
                 self._create(log_name(file.number), file.data)
-                is_stopping = not self.retries
-                if is_stopping or file.number >= self._next_recorded_file:
-                    record_log_end(self._store, file.number)
-                    self._next_recorded_file = file.number + FILES_PER_UPDATE
+                record_log_end(self._store, file.number)
                 return
             except RestartRequired:
                 raise

@@ -210,13 +210,15 @@ def test_damaged_record_of_the_disks_counts_as_a_possible_loss(
 
 
 @pytest.mark.parametrize(("first_deleted", "has_recorded_end"), [(0, True), (-1, True), (0, False)])
+@pytest.mark.parametrize("is_killed", [False, True])
 def test_verify_notices_deleted_log_files(
-    cluster, terminal, tmp_path, first_deleted, has_recorded_end
+    cluster, terminal, tmp_path, first_deleted, has_recorded_end, is_killed
 ):
     with closing(SteppedService(cluster, tmp_path)) as backup:
         backup.mark()
         backup.mark()
-        backup.service.stop()
+        if not is_killed:
+            backup.service.stop()
     if not has_recorded_end:
         (tmp_path / log_end.FILE).unlink()
     assert terminal.run("backup", "verify", str(tmp_path)) == 0
