@@ -31,6 +31,8 @@ from kvorum.wire.client_frames import (
     ACK_BYTES,
     DEFAULT,
     PUT_OK_HEAD_BYTES,
+    READ_FIRST,
+    REPORT_READ,
     get_frame,
     put_frame,
     unpack_put_ok,
@@ -164,18 +166,18 @@ class _ThreeNodes:
         for node in reversed(self.nodes) if table == DEFAULT_TABLE_ID else self.nodes[:1]:
             self.put_all(node)
 
-    def put_all(self, coordinator: Node) -> None:
+    def put_all(self, coordinator: Node, replaces: bool = False) -> None:
         self._tick(coordinator.env)
         lowest = self.counter + 1
         for index, key in enumerate(self.keys):
             self.counter += 1
             frame = put_frame(
                 index,
-                0,
+                READ_FIRST | REPORT_READ if replaces else 0,
                 self.table,
                 key,
                 b"",
-                self.client.contexts[index],
+                b"" if replaces else self.client.contexts[index],
                 VALUE,
                 b"",
                 b"bench%03d" % index,
@@ -255,6 +257,16 @@ def puts() -> Repeat:
     def repeat(calls: int) -> None:
         for _ in range(calls):
             cluster.put_all(cluster.coordinator)
+
+    return repeat
+
+
+def sets() -> Repeat:
+    cluster = _ThreeNodes()
+
+    def repeat(calls: int) -> None:
+        for _ in range(calls):
+            cluster.put_all(cluster.coordinator, replaces=True)
 
     return repeat
 

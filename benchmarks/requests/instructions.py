@@ -271,7 +271,7 @@ def _run_other_parts(console: Console) -> list[dict[str, Any]]:
     source = compiled.folder()
     rows = [
         {"figure": FIGURE, "operation": case, "instructions": measure(case, source)}
-        for case in ("puts", "gets", "atomic_puts", "expiring_puts")
+        for case in ("puts", "sets", "gets", "atomic_puts", "expiring_puts")
     ]
     rows += [
         {"figure": FIGURE, "operation": f"{case}, whole node", "instructions": cost}

@@ -43,7 +43,7 @@ def test_every_job_of_a_group_of_the_sweep_runs(group: str):
     assert all(row["group"] == group and row["client_us"] > 0 for row in rows)
 
 
-@pytest.mark.parametrize("case", ["puts", "gets", "atomic_puts", "expiring_puts"])
+@pytest.mark.parametrize("case", ["puts", "sets", "gets", "atomic_puts", "expiring_puts"])
 def test_program_that_instructions_counts_runs_without_valgrind(case: str):
     """The program checks that the nodes respond to every request."""
     subprocess.run([sys.executable, "-c", instructions.PROGRAM, case, "2"], cwd=ROOT, check=True)
