@@ -32,6 +32,7 @@ MISTAKES = (
     (mistakes.removal_needs_no_owner, 76, ("stale",)),
     (mistakes.writes_need_owners, 30, ("unavailable",)),
     (mistakes.put_is_blind, 32, ("stale",)),
+    (mistakes.peer_confirms_any_digest, 64, WRONG_READ),
     (mistakes.last_write_wins_by_the_clocks_alone, 64, WRONG_READ),
     (mistakes.addition_reads_no_lifetime, 133, ("lifetime",)),
     (mistakes.update_is_unconditional, 35, ("lost update",)),
@@ -61,6 +62,12 @@ def test_rare_situation(seed):
 def test_seed_passes(offset):
     seed = first_seed() + offset
     assert run_seed(seed) == [], f"python -m tests.support.consistency --seed {seed}"
+
+
+@pytest.mark.parametrize("seed", [32, 64, 133])
+def test_seed_passes_if_the_reads_before_writes_send_digests(seed, monkeypatch):
+    mistakes.sends_digests_of_all_records(monkeypatch)
+    assert run_seed(seed) == []
 
 
 def test_fixed_seeds_have_every_shape_fault_and_table_type():

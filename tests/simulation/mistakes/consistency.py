@@ -13,7 +13,7 @@ from kvorum.client.core.hinted_writes import HintedWrites
 from kvorum.client.earlier_states import EarlierStates
 from kvorum.client.ops import multi_request, requests
 from kvorum.protocol.hints.holders import HintHolders
-from kvorum.protocol.requests import put
+from kvorum.protocol.requests import get, put, replica_handler
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.wire.client_frames import READ_FIRST
@@ -98,6 +98,17 @@ def put_is_blind(patch: Patch) -> None:
         return request
 
     _wrap(patch, requests, "make_put", make_put)
+
+
+def sends_digests_of_all_records(patch: Patch) -> None:
+    """This is no mistake. It makes the small records of the simulation count as large."""
+    patch.setattr(get, "SMALL_RECORD_BYTES", 0)
+
+
+def peer_confirms_any_digest(patch: Patch) -> None:
+    sends_digests_of_all_records(patch)
+    for module in (get, replica_handler):
+        patch.setattr(module, "digest_for_get", lambda record: bytes(16))
 
 
 def last_write_wins_by_the_clocks_alone(patch: Patch) -> None:

@@ -100,3 +100,18 @@ def test_table_of_outages_catches_mistake(mistake, monkeypatch, capsys):
         plant(monkeypatch, *edit)
     assert main(arguments) == 1
     assert re.search("[1-9] have changed, and [1-9] break", capsys.readouterr().out)
+
+
+def test_set_that_does_not_wait_for_its_read_fails_on_a_node_that_was_just_cut_off(
+    monkeypatch, capsys
+):
+    """This is why a ``set`` needs two round trips even if the replicas agree."""
+    arguments = ["--rows", "^3 nodes, one just cut off only from its peers.*: siblings set$"]
+    assert main(arguments) == 0
+    skip_read = (
+        "self.on_read(self._with_local_record(b'')) "
+        "if self.replicas.prompt_owners() == self.replicas.n else requests.begin_get(read)"
+    )
+    plant(monkeypatch, PutCoordinator, "_read", "requests.begin_get(read)", skip_read)
+    assert main(arguments) == 1
+    assert "OutcomeUnknown" in capsys.readouterr().out

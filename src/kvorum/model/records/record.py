@@ -194,12 +194,11 @@ def record_digest(record: bytes) -> bytes:
 
 def highest_clock(record: bytes) -> int:
     """Return the highest hybrid clock timestamp among a record's values."""
-    _, _, entry_count, run_count, value_count = _unpack_head(record, 0)
-    position = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
+    position = values_offset(record)
+    if has_one_value(record, 0):
+        return u64(record, position + DOT_BYTES)
     highest = 0
-    if value_count == 1:
-        return int(_unpack_order(record, position)[1])
-    for _ in range(value_count):
+    for _ in range(record[6] | record[7] << 8):
         clock, length, type_length = _unpack_clock_lengths(record, position)
         if clock > highest:
             highest = clock

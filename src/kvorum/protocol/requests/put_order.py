@@ -41,8 +41,7 @@ class PutOrder:
 
     def begin_wait(self, put: PutRequest) -> None:
         """Note that a put is waiting, and may still be written."""
-        if put.put_id not in self._followers:
-            self._followers[put.put_id] = []
+        self._followers.setdefault(put.put_id, [])
 
     def end_wait(self, put: PutRequest) -> None:
         """Resume a put's followers, after the put itself has taken its next step."""

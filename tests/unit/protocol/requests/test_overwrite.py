@@ -5,9 +5,11 @@ import pytest
 from kvorum.base.config import NodeConfig
 from kvorum.client.results import Found, Stored
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, TOO_MANY_SIBLINGS
-from kvorum.model.records.record import lww_record
+from kvorum.model.records.merge import merge, update
+from kvorum.model.records.record import lww_record, split_values
+from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.wire.batch_client import OK, OP_GET, RECORD_DAMAGED
+from kvorum.wire.batch_client import OK, OP_GET, RECORD_DAMAGED, RECORD_EQUAL, digest_for_get
 from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, REPORT_READ, TOMBSTONE, TOUCH
 from tests.support import records
 from tests.support.fakes.recording import OneNode, RecordingPort, Refusal, a_record
@@ -64,6 +66,28 @@ def test_delete_is_refused_without_writing_if_its_preliminary_read_fails() -> No
     assert harness.client.in_flight == 0
     assert harness.store.get(harness.key()) is None
     assert harness.env.counters.puts_refused == 1
+
+
+@pytest.mark.parametrize("peer_has", ["equal record", "equal record, on 0.8.0", "sibling"])
+def test_overwrite_of_a_large_value_sends_a_digest_and_replaces_what_the_peer_has(
+    peer_has: str,
+) -> None:
+    harness = OneNode().connect()
+    harness.put(value=bytes(5000), w=1, durability=NONE)
+    for member in harness.others:
+        harness.accepts(member)
+    assert isinstance(outcome(harness), Stored)
+    old = record_of(harness.store.get(harness.key()) or b"")
+    harness.put(value=b"new", flags=READ_FIRST, w=1, durability=NONE)
+    peer = member_with_pending_read(harness)
+    assert [entry.body for entry in harness.asked(peer)] == [digest_for_get(old)]
+    assert harness.client.take() == []
+    held = update(old, None, records.value(records.dot(9, 1))) if peer_has == "sibling" else old
+    harness.answers(peer, RECORD_EQUAL if peer_has == "equal record" else a_record(held))
+    assert isinstance(outcome(harness), Stored)
+    new = record_of(harness.store.get(harness.key()) or b"")
+    (value,) = split_values(merge(held, new))
+    assert value.endswith(b"new")
 
 
 def member_with_pending_read(harness: OneNode) -> int:
