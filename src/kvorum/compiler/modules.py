@@ -39,7 +39,8 @@ COMPILED: Final = {
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage prefetch replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
-    " leader log open_checks primary_region retention saved_put_ids terms upkeep",
+    " leader log open_checks primary_region replaced_records retention saved_put_ids terms"
+    " upkeep",
     "features/ranges": "range_read",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
     "model/cluster": "ring",

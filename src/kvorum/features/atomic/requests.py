@@ -348,7 +348,7 @@ class AtomicRequests(TableKind):
         return AtomicRequest(self, client, number, table_id, key, payload, None)
 
     def _parse_put(self, client: ClientChannel, put: PutRequest) -> AtomicRequest | None:
-        limits = self._requests
+        limits, table_id = self._requests, put.table_id
         refusal: NotWritten | None = None
         if (
             not 0 < put.key_length <= limits.partition_key_bytes_max
@@ -363,14 +363,14 @@ class AtomicRequests(TableKind):
                 "an atomic table always writes to the disks of a majority of the owners; omit "
                 "w, durability and sloppy",
             )
-        elif error := dynamodb_storage_refusal(self._table(put.table_id), put):
+        elif error := dynamodb_storage_refusal(self._table(table_id), put):
             refusal = NotWritten(BAD_REQUEST, str(error))
         if refusal is not None:
             refuse(self._core, client, put.payload, refusal.code, refusal.text)
             return None
         sort_key = put.sort_key if put.sort_length else b""
-        key = self._requests.locator.engine_key(put.table_id, put.partition_key, sort_key)
-        return AtomicRequest(self, client, put.number, put.table_id, key, put.payload, put)
+        key = self._requests.locator.engine_key(table_id, put.partition_key, sort_key)
+        return AtomicRequest(self, client, put.number, table_id, key, put.payload, put)
 
     # Prefetching.
 
@@ -832,7 +832,7 @@ class AtomicRequests(TableKind):
         self, request: AtomicRequest, put: PutRequest, record: bytes, leader: RaftLeader
     ) -> None:
         """Compute the change that a put makes, and append it to the log."""
-        table = self._table(put.table_id)
+        table = self._table(request.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
         if self._core.conditions.find(APPEND, request.partition) is not None:

@@ -12,7 +12,7 @@ entry of a log whose majority depends on it, so only the leader can protect its 
 """
 
 from collections.abc import Callable
-from enum import Enum, auto
+from enum import IntEnum, auto
 from typing import Final
 
 from kvorum.base.config import NodeConfig
@@ -29,8 +29,8 @@ NOTICE_INTERVALS: Final = 4  # For how many probe intervals a notice is valid.
 REMEDIES: Final = "delete keys, let them expire, drop a table, add nodes or enlarge the disks"
 
 
-class Write(Enum):
-    """The kinds of write that need disk space."""
+class Write(IntEnum):
+    """The kinds of write that need disk space. They are integers because those hash faster."""
 
     MOVE = auto()  # The records and the stored changes of a partition that moves to this node.
     CLIENT = auto()  # A value that this node stores as the coordinator of a put.

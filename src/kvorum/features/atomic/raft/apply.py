@@ -85,7 +85,8 @@ class StateMachine:
         if current is not None and not current and self._store.buffer.unavailable_reason:
             return False
         # The entry replaces whatever the engine has returned, so that read needs no check.
-        self._store.buffer.read_keys.pop(key, None)
+        if read_keys := self._store.buffer.read_keys:
+            read_keys.pop(key, None)
         self._records.write(key, current, stored)
         return True
 

@@ -2,9 +2,12 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from kvorum.features.atomic.raft.replaced_records import ReplacedRecords
 
 
+@pytest.mark.pure
 def test_later_catch_up_does_not_put_a_compared_record_in_doubt_again():
     partition = SimpleNamespace(awaited=(2,))
     env = SimpleNamespace(reaches=lambda _: True)
