@@ -21,7 +21,7 @@ def render_table(columns: Sequence[str], lines: Sequence[Sequence[tuple[str, str
     # rich never reads a ``Text`` as markup, unlike a string.
     rows = [[Text.from_ansi(rendered(sys.stdout, *cell)) for cell in line] for line in lines]
     widths = _column_widths(columns, rows)
-    table = Table.grid(padding=(0, GAP))
+    table = Table(box=None, show_header=False, padding=(0, GAP, 0, 0))
     for column, width in zip(columns, widths, strict=True):
         table.add_column(width=width, overflow="fold", justify="right" if ">" in column else "left")
     for row in rows:
