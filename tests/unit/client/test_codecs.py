@@ -1,5 +1,6 @@
 """Value codecs, and the errors for values and arguments that do not fit."""
 
+import json
 from typing import Any
 
 import pytest
@@ -92,3 +93,20 @@ def test_equality_of_read_results_ignores_which_node_responded() -> None:
 def test_error_for_an_unknown_keyword_argument_suggests_the_right_one(name: str, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         raise no_such_argument(kvorum.Table.put, {name: 5})
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"1" * 40,
+        b"-9223372036854775809",
+        b"[-0, -0.0, 1.0, 1e2, 1e-999, 0.1234567890123456789]",
+        b'{"a": 1, "b": 2, "a": 3}',
+        b"[NaN, -Infinity, 1e999]",
+        b'"\\ud800"',
+        b"\xef\xbb\xbf1",
+        '"é"'.encode("utf-16"),
+    ],
+)
+def test_json_codec_decodes_like_the_standard_library(data):
+    assert repr(kvorum.JSON.decode(data)) == repr(json.loads(data))

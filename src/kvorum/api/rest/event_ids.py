@@ -18,6 +18,8 @@ refers to a **checkpoint**, which is a position that the cluster stores (``check
 import zlib
 from typing import Final, NamedTuple
 
+import msgspec
+
 from kvorum.base.text_encoding import from_base64url, to_base64url
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 
@@ -63,7 +65,7 @@ def is_position(numbers: list[int]) -> bool:
 
 
 def pack_numbers(numbers: list[int]) -> bytes:
-    return zlib.compress(b",".join([b"%d" % number for number in numbers]))
+    return zlib.compress(msgspec.json.encode(numbers)[1:-1])
 
 
 def unpack_numbers(data: bytes) -> tuple[list[int], bytes]:
@@ -75,4 +77,4 @@ def unpack_numbers(data: bytes) -> tuple[list[int], bytes]:
         raise ValueError(str(error)) from None
     if not decompressor.eof:
         raise ValueError("the numbers are truncated")
-    return [int(number) for number in text.split(b",")], decompressor.unused_data
+    return list(map(int, text.split(b","))), decompressor.unused_data

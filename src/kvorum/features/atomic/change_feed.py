@@ -22,6 +22,7 @@ owner cannot distinguish that case from its own replication lag, so the leader i
 log has ever reached the position.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
@@ -195,9 +196,8 @@ class ChangeFeeds:
         deadline = core.env.now + OVERTIME.us
         with request:
             waiter = _FeedRequest(request, query, deadline)
-            if len(query.position) != core.ring.partitions or any(
-                index < 0 and index not in (NOW, OLDEST) for index in query.position
-            ):
+            symbols = {index for index in query.position if index < 0}
+            if len(query.position) != core.ring.partitions or not symbols <= {NOW, OLDEST}:
                 waiter.report_gap(OTHER_HISTORY)
                 return
             self._query_owners(waiter)
@@ -217,11 +217,8 @@ class ChangeFeeds:
         elif waiter.end is not None and min(waiter.end) < 0:
             self._search(waiter, waiter.end, self._on_end_searched)
         else:
-            owners = {
-                partition: self._candidates(partition, waiter)[:1]
-                for partition in range(len(waiter.position))
-            }
-            self._ask(waiter, waiter.position, owners, partial(self._on_changes, waiter, owners))
+            asked = self._assign(waiter)
+            self._ask(waiter, waiter.position, asked, partial(self._on_changes, waiter, asked))
 
     def _search(
         self, waiter: _FeedRequest, position: list[int], on_done: Callable[[_FeedRequest], None]
@@ -230,24 +227,24 @@ class ChangeFeeds:
         search = StartSearch(
             self._core, waiter.request, waiter.query.table_id, position, partial(on_done, waiter)
         )
-        self._ask(waiter, position, search.owners, search.on_responses)
+        self._ask(waiter, position, search.asked, search.on_responses)
 
     def _ask(
         self,
         waiter: _FeedRequest,
         position: list[int],
-        owners: Mapping[int, Sequence[int]],
+        asked: Mapping[int, Sequence[int]],
         on_done: Callable[[dict[int, ChangesAnswer]], None],
     ) -> None:
-        """Query the given owners of each partition, and pass on the responses that arrive."""
+        """Query each member for its partitions in ``asked``, and pass on the responses."""
         core, table_id = self._core, waiter.query.table_id
         queries: dict[int, ChangesQuery] = {}
-        for partition, members in owners.items():
-            for member in members:
-                if member not in queries:
-                    queries[member] = ChangesQuery(0, table_id, [NO_ANSWER] * len(position))
-                    queries[member].changes_max = waiter.query.changes_max
-                queries[member].position[partition] = position[partition]
+        for member, partitions in asked.items():
+            indexes = [NO_ANSWER] * len(position)
+            for partition in partitions:
+                indexes[partition] = position[partition]
+            queries[member] = ChangesQuery(0, table_id, indexes)
+            queries[member].changes_max = waiter.query.changes_max
         responses: dict[int, ChangesAnswer] = {}
         quiet = None
         if waiter.query.may_skip and min(position) >= 0:
@@ -289,14 +286,29 @@ class ChangeFeeds:
         else:
             self._respond_if_ready(waiter)
 
+    def _assign(self, waiter: _FeedRequest) -> dict[int, list[int]]:
+        """Choose one owner of each partition, and return the partitions by member.
+
+        This node reads the logs that it owns, unless there is a reason to prefer another owner.
+        """
+        me, owns = self._core.me, self._groups.primary_region.owns
+        avoided = self._awaiting_commit(waiter) if waiter.query.may_skip else set()
+        for setbacks in (waiter.failed_owners, waiter.owners_without_entries):
+            avoided.update([partition for partition in setbacks if me in setbacks[partition]])
+        assigned: defaultdict[int, list[int]] = defaultdict(list)
+        for partition in range(len(waiter.position)):
+            if partition not in avoided and owns(partition):
+                assigned[me].append(partition)
+            elif candidates := self._candidates(partition, waiter):
+                assigned[candidates[0]].append(partition)
+        return assigned
+
     def _candidates(self, partition: int, waiter: _FeedRequest) -> list[int]:
         """Return reachable owners that may have the next log entries, with the best one first."""
         core = self._core
         gone = waiter.owners_without_entries.get(partition, ())
         failed = waiter.failed_owners.get(partition, ())
         is_here = self._groups.primary_region.owns(partition) and core.me not in gone
-        if is_here and core.me not in failed and not self._prefers_leader(partition, waiter):
-            return [core.me]
         owners = [
             owner
             for owner in core.ring.owners(partition)
@@ -306,39 +318,45 @@ class ChangeFeeds:
             owners.sort(key=lambda owner: failed.index(owner) if owner in failed else -1)
         return owners
 
-    def _prefers_leader(self, partition: int, waiter: _FeedRequest) -> bool:
-        """Return whether to ask the first owner, usually the leader, in place of the local replica.
+    def _awaiting_commit(self, waiter: _FeedRequest) -> set[int]:
+        """Return the partitions whose local log has a new change that is not applied yet.
 
-        A follower learns late that an entry is committed, which would delay the change.
+        Their first owner, usually the leader, is asked in place of the local replica. A follower
+        learns late that an entry is committed, which would delay the change.
         """
-        log = self._groups.loaded(partition) if waiter.query.may_skip else None
-        return log is not None and log.last_change_of(waiter.query.table_id) > max(
-            log.applied_index, waiter.position[partition]
-        )
+        table_id, position = waiter.query.table_id, waiter.position
+        return {
+            partition
+            for partition, log in self._groups.logs.items()
+            if log.last_index > log.applied_index
+            and log.last_change_of(table_id) > max(log.applied_index, position[partition])
+        }
 
     def _on_changes(
         self,
         waiter: _FeedRequest,
-        owners: dict[int, list[int]],
+        asked: dict[int, list[int]],
         responses: dict[int, ChangesAnswer],
     ) -> None:
         """Merge the owners' changes and positions into a waiting request."""
         waiter.is_querying = False
         has_new_failure = False
-        for partition, members in owners.items():
-            for member in members:
-                index = responses[member].position[partition] if member in responses else NO_ANSWER
+        position, end, gaps = waiter.position, waiter.end, waiter.owners_without_entries
+        for member, partitions in asked.items():
+            reached = responses[member].position if member in responses else None
+            for partition in partitions:
+                index = NO_ANSWER if reached is None else reached[partition]
                 if index == GONE:
-                    waiter.owners_without_entries.setdefault(partition, {})[member] = None
+                    gaps.setdefault(partition, {})[member] = None
                 elif index == NO_ANSWER:
                     has_new_failure |= waiter.note_failure(partition, member)
                 else:
-                    if gone := waiter.owners_without_entries.pop(partition, None):
+                    if partition in gaps:
                         # Keep reading from this owner while other partitions are still searching.
-                        waiter.failed_owners.setdefault(partition, []).extend(gone)
-                    waiter.position[partition] = index
+                        waiter.failed_owners.setdefault(partition, []).extend(gaps.pop(partition))
+                    position[partition] = index
                     waiter.unread.pop(partition, None)
-                    if waiter.end is not None and index < waiter.end[partition]:
+                    if end is not None and index < end[partition]:
                         waiter.note_failure(partition, member)  # This owner lags.
         for response in responses.values():
             waiter.unread.update(dict.fromkeys(response.unread))
@@ -409,7 +427,7 @@ class ChangeFeeds:
         reachable = {core.me, *filter(core.env.reaches, core.peer_ids)}
         return all(
             2 * len(reachable.intersection(owners)) > len(owners)
-            for owners in map(core.ring.owners, range(core.ring.partitions))
+            for owners in set(map(core.ring.owners, range(core.ring.partitions)))
         )
 
     def _respond(self, waiter: _FeedRequest) -> None:

@@ -13,7 +13,7 @@ The position in an empty log is 0, which is also valid in the new log that a fai
 that the consumer notices a failover, at least one log is created before the consumer starts.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -89,30 +89,39 @@ class StartSearch:
         self._table_id = table_id
         self._position = position
         self._on_done = on_done
-        # The owners to ask, by partition.
-        self.owners = {
+        # The owners of each partition whose index is sought.
+        self._owners = {
             partition: core.ring.owners(partition)
             for partition, index in enumerate(position)
             if index < 0
         }
+        # The same partitions by owner, for the queries.
+        self.asked: defaultdict[int, list[int]] = defaultdict(list)
+        for partition, owners in self._owners.items():
+            for owner in owners:
+                self.asked[owner].append(partition)
         self._for_leaders: deque[int] = deque()  # The partitions whose leaders must be asked.
         self._awaited = 0
 
     def on_responses(self, responses: dict[int, ChangesAnswer]) -> None:
         """Evaluate the responses of the owners, by member."""
-        position, first = self._position, min(self.owners)
+        position, first = self._position, min(self._owners)
         first_start = position[first]
-        reports = {member: _position_before(response) for member, response in responses.items()}
-        uncertain = {member: set(response.uncertain) for member, response in responses.items()}
-        for partition, owners in self.owners.items():
-            indexes = {
-                owner: reports[owner][partition]
-                for owner in owners
-                if owner in reports and reports[owner][partition] >= 0
-            }
-            certain = [indexes[owner] for owner in indexes if partition not in uncertain[owner]]
+        reports = {
+            member: (_position_before(response), set(response.uncertain))
+            for member, response in responses.items()
+        }
+        for partition, owners in self._owners.items():
+            indexes, certain = [], []
+            for owner in owners:
+                if owner in reports:
+                    reported, uncertain = reports[owner]
+                    if (index := reported[partition]) >= 0:
+                        indexes.append(index)
+                        if partition not in uncertain:
+                            certain.append(index)
             if position[partition] == OLDEST:
-                stored = [index for index in indexes.values() if index]
+                stored = [index for index in indexes if index]
                 if any(certain) or len(indexes) == len(owners) or (indexes and not stored):
                     position[partition] = min(stored, default=0)
             elif 2 * len(certain) > len(owners):

@@ -82,6 +82,17 @@ class _Read:
             previous = b""
 
 
+def _is_at_end(log: RaftLog, index: int) -> bool:
+    """Return whether an index is the end of a healthy log that has applied all its entries."""
+    return (
+        log.applied_index == log.last_index
+        and index in (log.last_index, NOW)
+        and log.is_readable
+        and log.is_voting
+        and not log.is_uninitialized
+    )
+
+
 class ChangeReader:
     """Responds to change feed queries as one owner."""
 
@@ -100,10 +111,19 @@ class ChangeReader:
         if table is None:
             return response
         read = _Read(table, response, changes_max)
+        groups = self._groups
+        owns, logs = groups.primary_region.owns, groups.logs
         for partition, index in enumerate(position[: self._core.ring.partitions]):
-            if index == NO_ANSWER or not self._groups.primary_region.owns(partition):
+            if index == NO_ANSWER or not owns(partition):
                 continue
-            log = self._groups.find(partition)
+            log = logs.get(partition)
+            # ``find`` makes a log active. If every read did that to every log, the next periodic
+            # check would visit all of them, which costs several times as much as the read.
+            if log is None or not _is_at_end(log, index):
+                log = groups.find(partition)
+            elif index > 0:
+                response.position[partition] = index
+                continue
             if log is not None and not log.is_readable:
                 continue  # Another owner may be able to read its own replica of the log.
             if (index == NOW and not self._is_current(partition, log)) or (

@@ -156,7 +156,8 @@ class Backlog(Task):
 
     def report(self, numbers: list[int], limit: int) -> LocalCandidates:
         """Return up to ``limit`` candidates of some partitions, and start the search for more."""
-        partitions = [self._partition(number) for number in numbers]
+        known = self._partitions
+        partitions = [known.get(number) or self._partition(number) for number in numbers]
         report = LocalCandidates(0, [], self._offer(partitions, limit) if limit else [])
         report.is_searching = self.has_failed
         for number, partition in zip(numbers, partitions, strict=True):
@@ -190,6 +191,7 @@ class Backlog(Task):
         queues = [
             (partition, queue)
             for partition in partitions
+            if partition.changed or partition.found or partition.written
             for queue in (partition.changed, partition.found, partition.written)
             if queue
         ]

@@ -11,6 +11,7 @@ One owner may lack a write. If the consumer would stop at an empty result, furth
 therefore asked, until those that have nothing include one of every write quorum.
 """
 
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -88,14 +89,19 @@ class Surveys:
     ) -> None:
         """Request each partition from the next of its owners."""
         shared = self._shared
-        assigned: dict[tuple[int, bool], list[int]] = {}
+        assigned: dict[tuple[int, bool], list[int]] = defaultdict(list)
         is_first_round = not survey.attempts
+        if is_first_round:
+            survey.attempts = dict.fromkeys(partitions, 1)
         for partition in partitions:
-            choice = self._next_choice(survey, partition)
+            if is_first_round:
+                choice = self._choice(survey, partition, 0)
+            else:
+                choice = self._next_choice(survey, partition)
             if choice is None:
                 survey.total.refused.append(partition)
             else:
-                assigned.setdefault(choice, []).append(partition)
+                assigned[choice].append(partition)
         if is_first_round and survey.limit:
             # A member that is no partition's first owner must report its disk too.
             for member in shared.ring.member_ids:

@@ -56,15 +56,18 @@ class KeySurvey:
         ring, quorum = self._core.ring, self._quorum
         first = partition_at(ring, self._query.start)
         rank = cache(self._rank)
+        # Many partitions have the same owners, so each combination is sorted only once.
+        ranked = cache(lambda members: sorted(members, key=rank))
         numbers = range(first, min(first + partitions, ring.partitions))
-        for members, group in groupby(numbers, lambda one: sorted(ring.all_owners(one), key=rank)):
-            run = list(group)
+        for members, group in groupby(map(ranked, map(ring.all_owners, numbers))):
+            run = range(first, first + len(list(group)))
+            first = run.stop
             counted = self._entries[run[0]].owners
             owners = [member for member in members if member in counted]
             remote = [] if quorum.is_atomic else [one for one in members if one not in counted]
             start = max(self._query.start, ring.partition_range(run[0])[0])
             end = ring.partition_range(run[-1])[1]
-            segment = Segment(quorum, range(run[0], run[-1] + 1), start, end, owners, remote)
+            segment = Segment(quorum, run, start, end, owners, remote)
             self.segments.append(segment)
         self._next_round()
 

@@ -5,6 +5,7 @@ import pytest
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.testing import Cluster
+from kvorum.wire.messages.changes import NOW
 
 
 @pytest.fixture
@@ -92,3 +93,19 @@ def test_idle_cluster_does_not_sync_its_disks(cluster, monkeypatch):
     client.table("latest").set("k", b"2")
     assert client.table("latest")["k"] == b"2"
     assert not any(node.env.counters.puts_refused for node in nodes(cluster))
+
+
+@pytest.mark.parametrize("from_now", [False, True])
+def test_reading_the_end_of_a_change_feed_does_not_activate_idle_logs(cluster, from_now):
+    cluster.client().table("seats").set_many({f"k{number}": b"1" for number in range(20)})
+    cluster.sleep(5)
+    node = nodes(cluster)[0]
+    tables, table_id = node.feature(AtomicTables), node.registry.by_name("seats").id
+    groups = tables.groups
+    logs = map(groups.loaded, range(node.ring.partitions))
+    end = [log.applied_index if log else 0 for log in logs]
+    active = set(groups.active_logs)
+    assert active < set(groups.logs)
+    response = tables.requests.feeds.read(0, table_id, [NOW] * len(end) if from_now else end)
+    assert (response.position, response.changes, response.uncertain) == (end, [], [])
+    assert set(groups.active_logs) == active
