@@ -90,8 +90,9 @@ SLOW_IMPORTS = {
             SLOW_IMPORTS | {"msgspec", "kvorum.client"},
         ),
         (
-            "from kvorum.cli.main import run; run(['get', 'k'])",
-            SLOW_IMPORTS | {"pathlib", "kvorum.cli.node.settings", "kvorum.client.changes"},
+            "from kvorum.cli.main import run; run(['get', 'k', '-t', 'carts'])",
+            SLOW_IMPORTS
+            | {"difflib", "locale", "pathlib", "kvorum.cli.node.settings", "kvorum.client.changes"},
         ),
         ("import kvorum.cli.node.serve, kvorum.server.process", {"rich"}),
     ],
@@ -166,6 +167,7 @@ def test_typing_a_command_of_another_database_suggests_kvorum_equivalents(word: 
         ("get", "KEY is missing"),
         ("init f", "--node NAME=HOST:PORT[,cores=N][,region=R][,zone=Z][,weight=N] is required"),
         ("put k v --durability some", "none or one or quorum or all"),
+        ("get --r 0 --help", "must be at least 1"),
         ("get k -5", "unexpected argument '-5'"),
         ("get k --r -1", "--r '-1': must be at least 1"),
         ("get k --r x", "must be a whole number"),

@@ -208,6 +208,9 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
     except click.UsageError as error:
         raise BadParameter(error.format_message()) from None
     if context.params[HELP.name]:
+        for option in (parameter for parameter in parameters if parameter.options):
+            if context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
+                _value_in(context, option)  # An invalid value is an error even with --help.
         return None
     values = {parameter.name: _value_in(context, parameter) for parameter in parameters}
     if context.args:
@@ -225,17 +228,17 @@ def _for_click(words: Sequence[str], parameters: list[Parameter]) -> Iterator[st
     options = {name: parameter for parameter in parameters for name in parameter.options}
     rest = iter(words)
     for word in rest:
-        name, _, text = word.partition("=")
+        name, equals, text = word.partition("=")
         if word == "--":
             yield from [word, *map(Verbatim, rest)]
-        elif word in options and options[word].type is not bool:
-            yield from [word, *islice(rest, 1)]  # The next word is the value, whatever it is.
+        elif name in options and options[name].type is not bool:
+            # Use the long spelling. click would read -t=x as the value "=x", and it imports two
+            # more modules for any short option. The value may look like anything.
+            yield from [options[name].label, *([text] if equals else islice(rest, 1))]
         elif _NUMBER.match(word):
             yield _Negative(word[1:])
         elif name.startswith("-") and f"-{name}" in options:
             raise click.NoSuchOption(name)  # click would read -table as -t with the value "able".
-        elif name in options and options[name].type is not bool:
-            yield from [name, text]  # click would read -t=carts as -t with the value "=carts".
         else:
             yield word
 
