@@ -377,11 +377,25 @@ class ShardReader:
 
     def _skip_trimmed_pages(self, pages: list[StoredPage], last: StoredPage) -> Steps[None]:
         """Continue at the oldest available page, because the pages before it have been trimmed."""
+        if not self.is_fresh and self._has_passed_all_before(pages[0]):
+            self.page = pages[0].page.before
+            return
         self._logs.has_gap = True
         if not self.is_fresh:
             raise trimmed()
         positions = yield from self._positions_before(pages, last)
         self._set_position(pages[0].page.before, map(max, positions, self.passed))
+
+    def _has_passed_all_before(self, page: StoredPage) -> bool:
+        """Return whether a page is a checkpoint that shows no unconsumed entries before it.
+
+        An idle consumer falls behind by the pages that cover only the entries of other tables.
+        """
+        positions = list(page.page.passed)
+        if not positions:
+            return False
+        _rewind(positions, page.page.runs)
+        return all(map(ge, self.passed, positions))
 
     def _positions_before(self, pages: list[StoredPage], last: StoredPage) -> Steps[list[int]]:
         """Return, for each Raft log, the number of entries in the pages before ``pages``."""

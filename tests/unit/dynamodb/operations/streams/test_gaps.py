@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.dynamodb.operations.streams.shard_order import ShardOrder
+from kvorum.dynamodb.operations.streams.shard_order import CHECKPOINT_GAP_US, ShardOrder
 from kvorum.features.atomic.feature import AtomicTables
 from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.streams import StreamedTable
@@ -134,6 +134,32 @@ def test_consumer_that_has_read_everything_outlasts_the_retention(table: Streame
     table.expire_logs()
     table.put(2)
     assert list(read(table, iterator)) == [2]
+
+
+@pytest.mark.parametrize("is_missed", [False, True])
+@pytest.mark.parametrize("is_polling", [False, True])
+def test_trimmed_pages_matter_only_if_the_consumer_has_missed_their_records(
+    table: StreamedTable, is_polling: bool, is_missed: bool
+) -> None:
+    table.create("others")
+    table.put(1)
+    iterator = after(table, read(table, table.iterators()[0])[1])
+    # A consumer that starts at a timestamp stores a page for the entries of the other table.
+    table.client.put_item(TableName="others", Item={"Id": {"N": "1"}})
+    since(table, moment(table))
+    if is_polling:
+        iterator = table.streams.get_records(ShardIterator=iterator)["NextShardIterator"]
+    if is_missed:
+        table.put(2)
+    (other,) = table.iterators("LATEST")
+    table.expire_logs()
+    table.node.pass_time(CHECKPOINT_GAP_US + 1_000_000)
+    table.put(3)
+    assert list(read(table, other)) == [3]
+    if is_missed:
+        assert TRIMMED in refused(read, table=table, iterator=iterator)
+    else:
+        assert list(read(table, iterator)) == [3]
 
 
 @pytest.mark.pure
