@@ -90,12 +90,15 @@ def size(number: str) -> int:
     The size is one byte, plus one for each pair of digits, plus one for a minus sign. Pairs are
     aligned at the decimal point, and leading and trailing zeros are not counted.
     """
-    if number.isdigit():  # Fast path for non-negative integers, which are the most common.
-        sign, first, count = "", len(number) - 1, len(number.rstrip("0"))
-    else:
-        sign, first, digits = _parts(number)
-        count = len(digits)
-    return 1 + len(sign) + (count + 2 - first % 2) // 2 if count else 1
+    whole, _, fraction = number.partition(".")
+    overhead = 1
+    if whole[0] == "-":
+        overhead, whole = 2, whole[1:]
+    size = overhead + (len(fraction) + 1) // 2
+    if whole == "0":
+        return size - (len(fraction) - len(fraction.lstrip("0"))) // 2
+    size += (len(whole) + 1) // 2
+    return size if fraction else size - (len(whole) - len(whole.rstrip("0"))) // 2
 
 
 def sortable(number: str) -> bytes:
