@@ -6,7 +6,6 @@ from typing import Any, cast
 
 import pytest
 
-from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.server import AdminPort
 from kvorum.api.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.base.config import NodeConfig
@@ -395,7 +394,7 @@ def test_shutdown_waits_for_pending_http_responses() -> None:
         http.one.put(value=VALUE, w=1, durability=0)
         client = http.client()
         client.send(request("GET", "/tables/default/keys/alice", Accept_Encoding="gzip"))
-        administration = AdminPort(idle_node(OneNode()), ADDRESS, cast(Cluster, object()))
+        administration = AdminPort(idle_node(OneNode()), ADDRESS)
         administration.accept().connection_made(cast(Any, FakeTransport()))
         end = start_shutdown_drain(Caller(http.one), administration, http.api)
         assert not (await asyncio.wait([end], timeout=0.05))[0]
