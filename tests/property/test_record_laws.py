@@ -384,6 +384,8 @@ def test_fast_overwrite_matches_the_slow_path(
             stored = encode_stored_record(last, partition_key, record)
             context = context_of_dots(bytes(33), seen, 0)
             result = fast_overwrite(stored, partition_key, context, *write)
+            read = encode(seen, {})
+            assert fast_overwrite(stored, partition_key, read, *write, is_record=True) == result
             if result is None:
                 assert seen.runs != all_dots.runs or head_of(record)[3]
             else:

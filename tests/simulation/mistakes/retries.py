@@ -33,4 +33,5 @@ def moves_a_put_before_its_attempt_has_expired(patch: Patch) -> None:
 
 @caught_by("not replaced", draw=draw_frozen_node)
 def set_ignores_what_it_has_read(patch: Patch) -> None:
+    patch.setattr(put, "replaces_siblings", lambda *arguments: False)
     patch.setattr(put, "context_of_record", lambda *arguments: b"")

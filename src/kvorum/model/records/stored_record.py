@@ -40,6 +40,7 @@ from kvorum.model.records.record import (
     check_layout,
     unpack_value_lengths,
     value_end,
+    values_offset,
     write_value_after_dot,
 )
 from kvorum.model.records.record import FORMAT as RECORD_FORMAT
@@ -199,6 +200,7 @@ def fast_overwrite(
     tombstone: bool,
     content_type: bytes,
     value: bytes,
+    is_record: bool = False,
 ) -> bytes | None:
     """Apply a simple read-modify-write to the stored record, or return None if it is not simple.
 
@@ -209,12 +211,15 @@ def fast_overwrite(
     - Those writes form a version vector without gaps.
     - This store has written the key before.
 
-    The new value gets this store's next dot (write id), and replaces all other values.
+    The new value gets this store's next dot (write id), and replaces all other values. With
+    ``is_record``, ``context`` is a record that the put has read, and stands for its context.
     """
     key_length: i64 = stored[2] | stored[3] << 8
     offset: i64 = HEAD_BYTES + key_length
     start: i64 = offset + RECORD_HEAD_BYTES
-    size: i64 = len(context) - CONTEXT_HEAD_BYTES - CHECKSUM_BYTES
+    seen_at: i64 = RECORD_HEAD_BYTES if is_record else CONTEXT_HEAD_BYTES
+    seen_end: i64 = values_offset(context) if is_record else len(context) - CHECKSUM_BYTES
+    size: i64 = seen_end - seen_at
     end: i64 = start + size
     entry_count: i64 = size // ENTRY_BYTES
     local_first, local_last = (
@@ -229,7 +234,7 @@ def fast_overwrite(
         or size != ENTRY_BYTES * entry_count
         or local_last & COUNTER_MAX == COUNTER_MAX
         or not _bytes_equal(stored, HEAD_BYTES, partition_key, 0, key_length)
-        or not _bytes_equal(stored, start, context, CONTEXT_HEAD_BYTES, size)
+        or not _bytes_equal(stored, start, context, seen_at, size)
     ):
         return None
     flags = (HAS_TOMBSTONE if tombstone else 0) | (EXPIRES if expiry else 0)
@@ -248,7 +253,7 @@ def fast_overwrite(
         write_i64_le(writer, first)
         write_i64_be(writer, last)
         start += ENTRY_BYTES
-    if not has_local_dot or not has_valid_checksum(context):
+    if not has_local_dot or not (is_record or has_valid_checksum(context)):
         return None
     write_i64_le(writer, local_first)
     write_i64_be(writer, local_last + 1)

@@ -289,13 +289,25 @@ class VersionWriter:
             and table.resolution is SIBLINGS_TABLE
             and not put.is_touch
         ):
-            version = self._create_fast_path(held, key, context, ttl, put)
+            version = self._create_fast_path(held, key, context, ttl, put, False)
             if version is not None:
                 return version
         return self._create_slow_path(held, key, table, context, ttl, put)
 
+    def overwrite_if_unchanged(
+        self, key: bytes, read: bytes, ttl: int, put: PutRequest
+    ) -> CreatedVersion | None:
+        """Try the fast path for a put that replaces the siblings in the record that it has read.
+
+        This saves building and checking a context. Returns None if ``create_version`` is needed.
+        """
+        held = self._records.get(key)
+        if not (held and self.confirmed and has_local_actor(held, self._store.store_id)):
+            return None
+        return self._create_fast_path(held, key, read, ttl, put, True)
+
     def _create_fast_path(
-        self, held: bytes, key: bytes, context: bytes, ttl: int, put: PutRequest
+        self, held: bytes, key: bytes, context: bytes, ttl: int, put: PutRequest, is_record: bool
     ) -> CreatedVersion | None:
         """Try the fast path for a read-modify-write, which edits the encoded record directly.
 
@@ -315,6 +327,7 @@ class VersionWriter:
                 put.is_delete,
                 put.content_type,
                 put.value,
+                is_record,
             )
         else:
             copy = self._put_with_new_actor(held, context, clock, expiry, put)

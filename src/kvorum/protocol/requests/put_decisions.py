@@ -12,6 +12,7 @@ from kvorum.model.records.crdt_set_map import decode_change
 from kvorum.wire.client_frames import READ_FIRST, PutRequest
 from kvorum.wire.put_deadlines import DRIFT_MAX_US, lifetime_of
 
+SIBLINGS_TABLE: Final = Resolution.SIBLINGS
 LWW_TABLE: Final = Resolution.LWW
 COUNTER: Final = Resolution.COUNTER
 
@@ -27,6 +28,16 @@ def is_conditional(put: PutRequest, resolution: Resolution) -> bool:
         put.flags & READ_FIRST != 0
         and put.context_length != 0
         and resolution is LWW_TABLE
+        and not put.is_touch
+    )
+
+
+def replaces_siblings(put: PutRequest, resolution: Resolution) -> bool:
+    """Return whether a put replaces the siblings that its own read finds."""
+    return (
+        put.reads_first
+        and put.context_length == 0
+        and resolution is SIBLINGS_TABLE
         and not put.is_touch
     )
 
