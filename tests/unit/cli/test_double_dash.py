@@ -40,3 +40,10 @@ def test_words_that_look_like_options_arrive_as_typed(line, key, value, table):
 @pytest.mark.parametrize(("line", "is_data"), [("k -- -", True), ("--sort-key -- k -", False)])
 def test_single_dash_is_data_only_after_the_end_of_the_options(line, is_data):
     assert isinstance(parse(put, line.split())["value"], Verbatim) == is_data
+
+
+@pytest.mark.parametrize("value", ["-html", "-http://example.com"])
+def test_value_that_begins_like_the_help_option_is_an_error_and_not_a_success(value):
+    result = kvorum("put", "key", value)
+    assert (result.code, result.out) == (2, "")
+    assert "'--'" in result.err

@@ -225,7 +225,7 @@ def parse(command: Callable[..., object], words: Sequence[str]) -> dict[str, Any
 
 def _for_click(words: Sequence[str], parameters: list[Parameter]) -> Iterator[str]:
     """Mark or rewrite the words that click would misread."""
-    options = {name: parameter for parameter in parameters for name in parameter.options}
+    options = {name: parameter for parameter in [*parameters, HELP] for name in parameter.options}
     rest = iter(words)
     for word in rest:
         name, equals, text = word.partition("=")
@@ -239,6 +239,8 @@ def _for_click(words: Sequence[str], parameters: list[Parameter]) -> Iterator[st
             yield _Negative(word[1:])
         elif name.startswith("-") and f"-{name}" in options:
             raise click.NoSuchOption(name)  # click would read -table as -t with the value "able".
+        elif name not in options and name[:2] in options and options[name[:2]].type is bool:
+            raise click.NoSuchOption(name)  # click would read -html as -h -t ml, and exit with 0.
         else:
             yield word
 
