@@ -213,3 +213,24 @@ def test_variables_of_an_env_file_are_cleaned_for_boto3(s3, bucket, monkeypatch)
     monkeypatch.setenv("AWS_PROFILE", "")
     open_location(bucket)
     assert signing_key(s3.requests[-1]) == "KEY"
+
+
+@pytest.mark.parametrize("text", ["", "~/.aws/{}\r"])
+def test_aws_files_are_found_despite_the_variables_of_an_env_file(
+    s3, bucket, no_keys, tmp_path, monkeypatch, text
+):
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws/config").write_text("[default]\nregion = eu-west-1\n")
+    keys = f"[default]\naws_access_key_id = OPS\naws_secret_access_key = {SECRET}\n"
+    (tmp_path / ".aws/credentials").write_text(keys)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_CONFIG_FILE", text.format("config"))
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", text.format("credentials"))
+    open_location(bucket)
+    assert all(part in s3.requests[0].headers["Authorization"] for part in ("=OPS/", "/eu-west-1/"))
+
+
+def test_default_profile_can_be_named_without_any_aws_file(s3, bucket, monkeypatch):
+    monkeypatch.setenv("AWS_PROFILE", "default")
+    open_location(bucket)
+    assert signing_key(s3.requests[-1]) == "test"

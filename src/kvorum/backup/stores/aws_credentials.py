@@ -60,7 +60,13 @@ def _session(may_ask_instance: bool) -> Session:
     session = Session()
     # boto3 would not ignore empty variables, or the line breaks at the ends of their values.
     settings = session.get_component("config_store")
-    settings.set_config_variable("profile", variable("AWS_PROFILE", "AWS_DEFAULT_PROFILE") or None)
+    config_file = variable("AWS_CONFIG_FILE") or "~/.aws/config"
+    credentials_file = variable("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials"
+    settings.set_config_variable("config_file", config_file)
+    settings.set_config_variable("credentials_file", credentials_file)
+    profile = variable("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
+    # The default profile need not exist, unless boto3 is given its name.
+    settings.set_config_variable("profile", None if profile in ("", "default") else profile)
     region = variable("AWS_REGION", "AWS_DEFAULT_REGION") or settings.get_config_variable("region")
     settings.set_config_variable("region", region or "us-east-1")  # This is obstore's default too.
     # The mode "auto" would ask the metadata service for the machine's region.
