@@ -166,11 +166,24 @@ def read_pem(file: str) -> str:
                 [content] = blocks_in(block[0], block[1])
                 if block[1] == USERS_KEY and len(content) != USERS_KEY_BYTES:
                     raise ValueError("the secret for users' access keys is incomplete")
+                if block[1].endswith("CERTIFICATE") and _is_truncated(content):
+                    raise ValueError("a part of a certificate is missing")
     except ValueError as error:
         raise SettingsInvalid(
             f"{file} is truncated or damaged ({error}): {COPY_ADVICE}, with its line breaks"
         ) from None
     return "".join(f"{block[0]}\n" for block in blocks)
+
+
+def _is_truncated(certificate: bytes) -> bool:
+    """Return whether a certificate is shorter than its DER header says.
+
+    The second byte is the length. If its high bit is set, it is the number of length bytes instead.
+    """
+    first = int.from_bytes(certificate[1:2], "big")
+    start = 2 + (first & 0x7F if first & 0x80 else 0)
+    length = int.from_bytes(certificate[2:start], "big") if first & 0x80 else first
+    return len(certificate) < start + length
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:

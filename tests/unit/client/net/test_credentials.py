@@ -10,6 +10,7 @@ from kvorum.client.net.credentials import (
     blocks_in,
     format_connection_url,
     pem_of,
+    read_ca,
     read_connection_config,
 )
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
@@ -141,6 +142,14 @@ def test_reformatted_pem_file_is_refused(tmp_path: Path) -> None:
         file.write_text(copied)
         with pytest.raises(SettingsInvalid, match=r"ca\.pem .*copied completely"):
             read_connection_config("a:1", str(file))
+
+
+def test_certificate_that_lacks_a_line_is_not_passed_on_to_clients(tmp_path: Path) -> None:
+    file, lines = tmp_path / "ca.pem", pem_of(CA).splitlines(keepends=True)
+    for missing in range(2, len(lines) - 1):
+        file.write_text("".join(lines[:missing] + lines[missing + 1 :]))
+        with pytest.raises(SettingsInvalid, match=r"ca\.pem .*copied completely"):
+            read_ca(str(file))
 
 
 @pytest.mark.long
