@@ -441,9 +441,29 @@ def split(
             raise BadRequest(
                 f"no node of region {name} reports that it is fenced. Block all traffic to the "
                 f"surviving regions, and point --nodes at a node of {name}"
+                f"{_advice_for_unfenced(survey, name)}"
             )
         if not others:
             raise BadRequest(f"{name} knows of no other region that it could continue without")
         epoch = declare_lost(client, survey.topology, survey.statuses, others, yes, incomplete)
     out.json({"region": name, "lost": others, "epoch": epoch})
     out.line(f"ok: {name} now runs as a separate cluster, without {' and '.join(others)}")
+
+
+def _advice_for_unfenced(survey: RegionSurvey, name: str) -> str:
+    """Name the command that splits off an isolated region which does not know that it is lost."""
+    if [region for region in survey.members if survey.reachable(region)] != [name]:
+        return ""
+    silent = [region for region in survey.members if region not in (name, survey.primary)]
+    if name != survey.primary:
+        command = f"failover {name}"
+    elif silent:
+        command = f"remove {silent.pop(0)} --lost"
+    else:
+        return ""
+    also_lost = "".join(f" --also-lost {region}" for region in silent)
+    return (
+        f". Nodes are fenced only after they have reached a surviving region. If {name} was "
+        f"declared lost and has been isolated since then, run `kvorum region {command}{also_lost}` "
+        "against the same nodes instead"
+    )
