@@ -133,8 +133,9 @@ class DataWarnings:
             self._omit("unnamed", line, text)
 
     def on_unfinished_scan(self, line: int, field: str) -> None:
-        text = f"the last response has {field}, so the input contains only part of the records"
-        self.unfinished_scan = DataWarning(line, f"{text}. Import all pages with one command")
+        text = f"the last response has {field}, so the input may contain only part of the records"
+        advice = "Import all pages with one command, and each scan or segment with its own"
+        self.unfinished_scan = DataWarning(line, f"{text}. {advice}")
 
     def check_string(self, column: str, cell: str) -> None:
         """Note a cell that is stored as a string, in a column that ``--numbers`` could name."""

@@ -35,7 +35,7 @@ from kvorum.importer.export_chain import ExportChain, LeftOut
 from kvorum.importer.export_format import FormatName
 from kvorum.importer.files import data_files, exports_in
 from kvorum.importer.foreign_formats import INCREMENTAL_EXPORT
-from kvorum.importer.readers import BadRow, lines_of
+from kvorum.importer.readers import BadRow, lines_of, listed
 from kvorum.importer.resume_point import CountedFile, ResumePoint
 from kvorum.importer.row_mapping import Columns, Row, choose_columns, read_rows
 from kvorum.importer.writer import PROBLEMS_SHOWN, ClusterFailed, ImportProgress, RowWriter
@@ -107,6 +107,7 @@ def import_files(
         else:
             run.load(files, target)
     _suggest_numbers(out, run.imports, columns.numbers)
+    _note_assumed_scan(out, run.imports)
     _report(run, names, incomplete)
 
 
@@ -318,9 +319,24 @@ def _omissions(imports: list[_FileImport]) -> list[tuple[_FileImport, DataWarnin
     """Return the data that the import lacks although the user has not chosen to leave it out."""
     omissions = [(one, each) for one in imports for each in one.warnings.omissions.values()]
     # The pages of a scan can be in several files, in any order. Only the last names no further one.
-    if not any(one.warnings.has_last_page for one in imports):
-        omissions += [(one, scan) for one in imports if (scan := one.warnings.unfinished_scan)][-1:]
+    # No page names its scan or segment, so several last pages prove nothing about the others.
+    if sum(one.warnings.has_last_page for one in imports) != 1:
+        omissions += _unfinished_scans(imports)[-1:]
     return omissions
+
+
+def _unfinished_scans(imports: list[_FileImport]) -> list[tuple[_FileImport, DataWarning]]:
+    return [(one, scan) for one in imports if (scan := one.warnings.unfinished_scan)]
+
+
+def _note_assumed_scan(out: Reporter, imports: list[_FileImport]) -> None:
+    """Say that files were taken for one scan, because an unfinished segment looks the same."""
+    ends = [one.name for one in imports if one.warnings.has_last_page]
+    if len(ends) == 1 and (earlier := [one.name for one, _ in _unfinished_scans(imports)]):
+        out.note(
+            f"{listed(earlier)} must belong to the scan that ends in {ends[0]}, or records are "
+            "missing. If the files are segments of a parallel scan, import each segment separately"
+        )
 
 
 def _warning_text(name: str, warning: DataWarning) -> str:

@@ -74,7 +74,21 @@ def test_import_of_a_scan_without_its_last_page_is_partial(terminal, tmp_path):
     assert terminal.run("import", str(first), str(other), "--key", "id") == 1
     for files in ((first, last), (last, first)):
         assert terminal.run("import", *map(str, files), "--key", "id") == 0
-        assert (terminal.stdout.startswith(b"ok: 2 "), terminal.stderr) == (True, "")
+        assert terminal.stdout.startswith(b"ok: 2 ")
+        assert_mentions(terminal.stderr, "1.json", "2.json", "segment")
+
+
+def test_finished_segments_of_a_parallel_scan_do_not_hide_an_unfinished_one(terminal, tmp_path):
+    page = '{"Items": [{"id": {"S": "segment"}}], "Count": 1%s}\n'
+    earlier, last = page % ', "NextToken": "x"', page % ""
+    files = [tmp_path / f"{number}.json" for number in range(3)]
+    for file, pages in zip(files, (earlier + last, earlier, last), strict=True):
+        file.write_text(pages)
+    words = "import", *map(str, files), "--key", "id"
+    assert terminal.run(*words) == 1
+    assert_mentions(terminal.stderr, "1.json", "NextToken", "segment")
+    files[1].write_text(earlier + last)
+    assert (terminal.run(*words), terminal.stderr) == (0, "")
 
 
 def test_import_leaves_out_etcd_keys_with_a_lease(terminal, tmp_path):
