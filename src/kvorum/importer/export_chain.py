@@ -106,6 +106,8 @@ class ExportChain:
             for other in newer[1:]:
                 self._out.note(f"the export in {other.folder} {other.cause}")
             raise newer[0]
+        if chain and not self.has_begun:
+            self._check_other_full_exports(chain, exports)
         if from_start:
             self._restart(chain)
         _note_early_starts(chain, until, self._out)
@@ -123,6 +125,20 @@ class ExportChain:
                 f"{', '.join(sorted(map(str, ids)))}. Name only the folders of one table"
             )
         return ids.pop() if ids else first
+
+    def _check_other_full_exports(self, chain: list[AwsExport], exports: list[AwsExport]) -> None:
+        """Refuse to begin a chain if the table may have the items of another full export.
+
+        A full export that is imported alone sets no tag, so only its items show that import.
+        """
+        others = [one for one in exports if not one.is_incremental and one not in chain]
+        if others and self._has_items():
+            raise SettingsInvalid(
+                "nothing was imported, because the table has items that may be from the full "
+                f"export in {others[0].folder}. The chain from {chain[0].folder} would not delete "
+                "those that it lacks. Import into an empty table. If the table already has exactly "
+                f"one of the full exports, set the table's tag {IMPORTED} to its exportTime instead"
+            )
 
     def _restart(self, chain: list[AwsExport]) -> None:
         """Forget the earlier imports, unless their items could survive the new chain wrongly."""

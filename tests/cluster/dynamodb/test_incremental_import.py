@@ -212,6 +212,20 @@ def test_older_unusable_export_is_named_and_does_not_fail_the_import(target, exp
     assert target.load(FULL, FIRST, SECOND, export).code == 0
 
 
+@pytest.mark.parametrize("options", [[], ["--from-start"]])
+def test_chain_is_not_begun_on_the_items_of_another_full_export(target, options):
+    older, names = (
+        full_export("0-older", [item("x", "deleted")], START - HOUR),
+        ["exports", *options],
+    )
+    assert target.load(older).code == 0
+    result = target.load(older, FULL, FIRST, names=names)
+    assert_mentions(result.err, "0-older", "empty", "kvorum:imported-until")
+    assert (result.code, target.states(), target.tags()) == (2, {"x": "deleted"}, {})
+    target.api.delete_item(TableName=target.name, Key=key("x"))
+    assert (target.load(older, FULL, FIRST, names=names).code, target.states()) == (0, AFTER_FIRST)
+
+
 def test_running_export_fails_the_import_of_a_full_export_even_with_incomplete(target):
     result = target.load(FULL, {"AWSDynamoDB/d/_started": b""}, names=["exports", "--incomplete"])
     assert (result.code, len(target.states())) == (1, 4)
