@@ -190,7 +190,7 @@ def test_differences_are_reported_during_the_scan_up_to_the_limit(pair, monkeypa
     assert "0 in the target" not in text
 
 
-def test_comparison_takes_only_a_share_of_the_provisioned_read_units(pair):
+def test_comparison_takes_only_a_share_of_enforced_read_units(pair, monkeypatch):
     for name in (pair.source, pair.target):
         pair.put(name, *(item(number, text={"S": "x" * 39_000}) for number in range(6)))
     capacity = {"ProvisionedThroughput": {"ReadCapacityUnits": 200, "WriteCapacityUnits": 1}}
@@ -200,6 +200,9 @@ def test_comparison_takes_only_a_share_of_the_provisioned_read_units(pair):
         GlobalSecondaryIndexUpdates=[{"Update": {"IndexName": "by-state"} | capacity}],
         **capacity,
     )
+    # A cluster only stores the capacity, so a small one must not make its comparison take hours.
+    assert pair.run("--share", "25").err.count("3,000 read units per second") == 2
+    monkeypatch.setattr(Endpoint, "enforces_capacity", True)
     began = time.monotonic()
     result = pair.run("--share", "25")
     assert "the tables are equal" in result.out

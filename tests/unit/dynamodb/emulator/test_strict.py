@@ -261,6 +261,15 @@ def until_throttled(call):
     return None
 
 
+@pytest.mark.parametrize("behavior", ["capacity", "short-pages"])
+def test_move_is_told_whether_the_node_enforces_capacity(behavior):
+    node = EmulatorNode().strict(behavior)
+    described = node.call("DescribeEndpoints", b"{}", **{"x-kvorum-copy": "1"}).json()
+    assert described["AcceptsUnindexedItems"]
+    assert described.get("EnforcesCapacity", False) == (behavior == "capacity")
+    assert node.call("DescribeEndpoints", b"{}").json().keys() == {"Endpoints"}
+
+
 @pytest.mark.parametrize(("units", "subject"), [((1, 100), "Table"), ((100, 1), "Index")])
 def test_writes_are_throttled_after_five_minutes_worth_of_units(units, subject):
     node = provisioned(*units)

@@ -42,6 +42,7 @@ from kvorum.dynamodb.operations.leader_functions import encode
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema.request_types import SearchVectors, UpdateTable
 from kvorum.dynamodb.operations.schema.request_validation import decode, table_named
+from kvorum.model.dynamodb_names import COPY_HEADER
 from kvorum.protocol.node import Node
 
 STALE: Final = frozenset((Behavior.STALE_READS, Behavior.STALE_INDEXES))
@@ -112,6 +113,11 @@ class StrictCall:
                 return (yield from self._run_on_items(call, items, operation))
         elif name == "SearchVectors":
             return (yield from self._search(call, operation))
+        elif name == "DescribeEndpoints":
+            if Behavior.CAPACITY in self._behaviors and call.client.header(COPY_HEADER):
+                # A move or comparison ignores the capacity of kvorum's tables unless it is told.
+                response: Document = msgspec.json.decode((yield from operation(call)))
+                return encode(response | {"EnforcesCapacity": True})
         elif name == "GetRecords":
             if Behavior.EMPTY_STREAM_PAGES in self._behaviors:
                 return (yield from pages.get_records(call, operation, self._explainer))

@@ -111,16 +111,24 @@ class Endpoint:
     def close(self) -> None:
         self._http.close()
 
-    @cached_property
+    @property
     def is_kvorum(self) -> bool:
         """Whether the endpoint has kvorum's extensions for copies and streams."""
+        return bool(self._description.get("AcceptsUnindexedItems"))
+
+    @property
+    def enforces_capacity(self) -> bool:
+        """Whether provisioned capacity limits a table. kvorum enforces it only in strict mode."""
+        return not self.is_kvorum or bool(self._description.get("EnforcesCapacity"))
+
+    @cached_property
+    def _description(self) -> Any:
         try:
-            response = self.call("DescribeEndpoints", {}, retry_seconds=PROGRESS_TIMEOUT_SECONDS)
+            return self.call("DescribeEndpoints", {}, retry_seconds=PROGRESS_TIMEOUT_SECONDS)
         except RequestFailed as error:
             if not error.name:
                 raise
-            return False  # kvorum never refuses this operation, whereas an IAM policy may.
-        return bool(response.get("AcceptsUnindexedItems"))
+            return {}  # kvorum never refuses this operation, whereas an IAM policy may.
 
     def pause(self, seconds: float) -> None:
         """Sleep. Raises ``Stopped`` as soon as the command is stopping."""

@@ -92,12 +92,13 @@ class RemoteTable:
         self.identity = identity
         self.description = table
         is_provisioned = table.get("ProvisionedThroughput", {}).get("ReadCapacityUnits")
-        # A kvorum cluster stores the provisioned capacity, but does not enforce it.
-        if self._share is None and (not is_provisioned or self.endpoint.is_kvorum):
+        if is_provisioned and not self.endpoint.enforces_capacity:
+            is_provisioned, table = False, {}  # Pace it like a new on-demand table.
+        if self._share is None and not is_provisioned:
             self.reads.ceiling = self._writes.ceiling = UNLIMITED_UNITS
         else:
-            self.reads.ceiling = capacity_of(self.description, "Read") * (self._share or 1)
-            self._writes.ceiling = capacity_of(self.description, "Write") * (self._share or 1)
+            self.reads.ceiling = capacity_of(table, "Read") * (self._share or 1)
+            self._writes.ceiling = capacity_of(table, "Write") * (self._share or 1)
         return self.description
 
     def read_expiry_attribute(self) -> str:
