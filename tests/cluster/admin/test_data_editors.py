@@ -208,6 +208,42 @@ def test_save_and_delete_warn_of_a_changed_value(page, resolution):
     assert not table.get("k").values
 
 
+@pytest.mark.parametrize("resolution", ["lww", "atomic", "map"])
+def test_save_does_not_replace_a_write_that_follows_its_check(page, resolution):
+    name = page.new_table(resolution)
+    table, write = page.client.table(name), writer_of(page, name, resolution)
+    write(111)
+    page.enter(page.open(name).replace("111", "333"))
+    with page.delayed_write(page.browser.find(".editor .main").click):
+        write(222)
+        changed = table.get("k").values
+    message = page.message()
+    assert table.get("k").values == changed
+    assert "not applied" in message
+    assert page.save(is_warned=True).startswith("Saved")
+    assert "333" in page.open(name)
+
+
+def test_new_value_does_not_replace_a_write_that_follows_its_check(page):
+    table = page.client.table(page.new_table("lww"))
+    page.open(table.name, "Add a value")
+    page.enter("mine")
+    with page.delayed_write(page.browser.find(".editor .main").click):
+        table.set("k", b"theirs")
+    assert ("not applied" in page.message(), table.get("k").value) == (True, b"theirs")
+    assert page.save(is_warned=True).startswith("Saved")
+
+
+def test_delete_does_not_remove_a_write_that_follows_its_check(page):
+    table = page.client.table(page.new_table("lww"))
+    table.set("k", b"first")
+    page.show(table.name, "k")
+    page.buttons("Delete…")[0].click()
+    with page.delayed_write(lambda: page.browser.answer_dialog("yes")):
+        table.set("k", b"second")
+    assert ("not applied" in page.message(), table.get("k").value) == (True, b"second")
+
+
 def test_change_during_a_warning_is_shown_too(page):
     table, browser = page.client.table(page.new_table("lww")), page.browser
     table.set("k", b"first")

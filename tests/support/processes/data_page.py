@@ -97,6 +97,23 @@ class DataPage:
             " throw new TypeError(); }"
         )
 
+    @contextmanager
+    def delayed_write(self, start):
+        """Call ``start``, and hold back the page's next write until the block has ended."""
+        self.browser.run(
+            "const realFetch = fetch; window.sendHeld = null;"
+            " window.fetch = async (path, options) => {"
+            " if (options.method !== 'POST') return realFetch(path, options);"
+            " window.fetch = realFetch;"
+            " await new Promise(resolve => window.sendHeld = resolve);"
+            " return realFetch(path, options); }"
+        )
+        start()
+        run = self.browser.driver.execute_script
+        self.browser.wait_until(lambda: run("return Boolean(sendHeld)"), "no write is sent")
+        yield
+        run("sendHeld()")
+
     def choose_table(self, name):
         Select(self.browser.find("#table")).select_by_value(name)
 

@@ -97,6 +97,8 @@ class PutWish(msgspec.Struct, forbid_unknown_fields=True):
     ttl_seconds: Lifetime | None = None  # None selects the table's default.
     # Instead of ``ttl_seconds``: the Unix time of the expiry in microseconds, or 0 for never.
     expiry_us: int | msgspec.UnsetType = msgspec.UNSET
+    # In a last-write-wins table, fail with ``conflict`` if the key has changed since the context.
+    if_unchanged: bool = False
 
 
 class RequestedKey(NamedTuple):

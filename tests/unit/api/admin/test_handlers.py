@@ -11,14 +11,14 @@ import pytest
 from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.schemas import BODY_BYTES_MAX, answer_problem, decoded, problem_of
 from kvorum.api.admin.server import AdminPort
-from kvorum.client.arguments import CURRENT_VALUES
+from kvorum.client.ops.requests import Put
 from kvorum.client.results import Ack, Found, Stored
 from kvorum.errors import BadRequest, InUse, NoNodeReachable, OutcomeUnknown, QuorumNotMet, Refused
 from kvorum.model.cluster.topology import make_topology
 from kvorum.model.records.record import Value, pack_value
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.server.environment import Event
-from kvorum.wire.client_frames import FOUND
+from kvorum.wire.client_frames import FOUND, READ_FIRST
 from tests.support.fakes.admin import ADDRESS, ask, idle_node
 from tests.support.fakes.recording import WALL, OneNode
 from tests.support.members import ENTROPY, machine_members, next_epoch
@@ -34,7 +34,7 @@ class FakeTable:
 
     def __init__(self, sibling: bytes = b"book") -> None:
         self.sibling = sibling
-        self.puts: list[tuple[bytes, bytes, dict[str, Any]]] = []
+        self.puts: list[Put[bytes]] = []
 
     async def get(self, key: bytes, *, sort_key: bytes, sloppy: bool) -> Found:
         if key == b"lost":
@@ -46,10 +46,10 @@ class FakeTable:
         ]
         return Found(values, b"\1\2\3", FOUND, 1, (1, 2))
 
-    async def put(self, key: bytes, value: bytes, **options: Any) -> Stored:
-        if key == b"lost":
+    async def run(self, put: Put[bytes]) -> Stored:
+        if put.partition_key == b"lost":
             raise OutcomeUnknown("1 of w=2 nodes holds it", b"id")
-        self.puts.append((key, value, options))
+        self.puts.append(put)
         return Stored(b"\4", (Ack(1, "disk", False),), 1, 1, bytes(16))
 
 
@@ -62,7 +62,8 @@ class FakeCluster:
         self._table = table
 
     async def client(self, credentials: object = None) -> Any:
-        return SimpleNamespace(topology=self.topology, table=lambda name: self._table)
+        table = self._table
+        return SimpleNamespace(topology=self.topology, table=lambda name: table, runtime=table)
 
     async def statuses(self) -> Any:
         answers: dict[str, Any] = {
@@ -195,9 +196,9 @@ def test_key_endpoint_writes_with_the_context_of_the_caller() -> None:
         "/api/key", table=table, method="POST", headers=JSON, body=json.dumps(PUT).encode()
     )
     assert response.json()["acks"] == [{"node": "a", "level": "disk", "fallback": False}]
-    ((key, value, options),) = table.puts
-    assert (key, value) == (b"alice", b"book, pen")
-    assert options["context"] == b"\1\2\3"
+    (put,) = table.puts
+    assert (put.partition_key, put.value) == (b"alice", b"book, pen")
+    assert (put.context, put.flags) == (b"\1\2\3", 0)
 
 
 @pytest.mark.parametrize(
@@ -206,6 +207,7 @@ def test_key_endpoint_writes_with_the_context_of_the_caller() -> None:
         ({"content-type": "text/csv"}, json.dumps(PUT), "the content type application/json"),
         ({"sec-fetch-site": "same-origin"}, json.dumps(PUT), "the content type application/json"),
         (JSON, "{", "invalid request body"),
+        (JSON, '{"table": "t", "key": "k", "value": "", "if_unchanged": true}', "`context`"),
         (JSON, '{"table": "\xa6"}', "utf-8"),
         (JSON, json.dumps({**PUT, "more": 1}), "unknown field `more`"),
         (JSON, json.dumps({**PUT, "value_encoding": "rot13"}), "the encoding must be one of"),
@@ -235,8 +237,8 @@ def test_write_accepts_a_missing_context_but_rejects_an_empty_one() -> None:
     assert table.puts == []
     unset = json.dumps({name: PUT[name] for name in PUT if name != "context"}).encode()
     send_request("/api/key", table=table, method="POST", headers=JSON, body=unset)
-    ((_, _, options),) = table.puts
-    assert options["context"] is CURRENT_VALUES
+    (put,) = table.puts
+    assert (put.context, put.flags) == (b"", READ_FIRST)
 
 
 @pytest.mark.parametrize("headers", [JSON, {**JSON, "content-length": str(BODY_BYTES_MAX + 1)}])
@@ -321,6 +323,6 @@ def test_liveness_probe_does_not_wait_for_other_requests() -> None:
     """A liveness probe that queued behind hundreds of metrics requests would get
     the node killed.
     """
-    port = AdminPort(idle_node(OneNode().connect()), ADDRESS, cast(Cluster, object()))
+    port = AdminPort(idle_node(OneNode().connect()), ADDRESS)
     asyncio.run(port._start_lock.acquire())
     assert ask(port, "/health/live").status == 200

@@ -1,20 +1,16 @@
 """A foreign website cannot use the admin port through an operator's browser."""
 
 import socket
-from typing import cast
 
 import pytest
 
-from kvorum.api.admin.cluster_client import Cluster
 from kvorum.api.admin.server import AdminPort
 from kvorum.client.net.addresses import Address
 from tests.support.fakes.admin import ask, idle_node
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import HttpResponse
 
-PORT = AdminPort(
-    idle_node(OneNode().connect()), Address("db-1.internal", 7490), cast(Cluster, object())
-)
+PORT = AdminPort(idle_node(OneNode().connect()), Address("db-1.internal", 7490))
 
 
 def send_request(path: str = "/health", method: str = "GET", **headers: str) -> HttpResponse:

@@ -17,8 +17,10 @@ from kvorum.api.http.query_string import int_parameter
 from kvorum.api.openapi_schemas import Bytes, bytes_document, documented
 from kvorum.base.text_encoding import cut_text, from_base64url, to_base64url
 from kvorum.client.api.crdt_types import document_of
+from kvorum.client.arguments import table_name
 from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record, make_keys_request
+from kvorum.client.ops.requests import make_delete
 from kvorum.client.results import oldest_first
 from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.model.dynamodb_names import is_storage_name
@@ -31,6 +33,7 @@ from kvorum.status.json_views import (
     stored_document,
     written_text,
 )
+from kvorum.wire.client_frames import READ_FIRST
 
 if TYPE_CHECKING:
     from kvorum.api.admin.handlers import Api
@@ -95,6 +98,16 @@ class DeleteWish(msgspec.Struct, forbid_unknown_fields=True):
     context: Annotated[str, documented(minLength=1)]
     sort_key: str = ""
     encoding: Encoding = "text"
+    # In a last-write-wins table, fail with ``conflict`` if the key has changed since the context.
+    if_unchanged: bool = False
+
+
+def condition_flags(api: "Api", table: str, if_unchanged: bool) -> int:
+    """Return the flags that keep a write with a context from replacing a later write.
+
+    Only a last-write-wins table needs any. Other tables keep the later write, or always check.
+    """
+    return READ_FIRST if if_unchanged and api.resolution_of(table) is Resolution.LWW else 0
 
 
 async def show_keys(api: "Api", request: Request) -> HttpResponse:
@@ -151,14 +164,17 @@ async def show_records(api: "Api", request: Request) -> HttpResponse:
 
 
 async def delete(api: "Api", request: Request) -> HttpResponse:
-    """Delete the versions of a key that the browser has read. Concurrent writes are kept."""
+    """Delete the versions of a key that the browser has read."""
     body: DeleteWish = request.body
     client = await api.cluster.client(request.credentials)
-    stored = await client.table(body.table).delete(
+    write = make_delete(
+        table_name(body.table),
         decoded(body.key, body.encoding, "key"),
         context_from_text(body.context),
-        sort_key=decoded(body.sort_key, body.encoding, "sort_key"),
+        decoded(body.sort_key, body.encoding, "sort_key"),
     )
+    write.flags |= condition_flags(api, body.table, body.if_unchanged)
+    stored = await client.runtime.run(write)
     return json_response(stored_document(body.key, stored, client.topology))
 
 

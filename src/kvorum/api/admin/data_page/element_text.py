@@ -78,6 +78,18 @@ def change_of(found: Found[bytes], resolution: Resolution, before: bytes, after:
     return removals + b"".join(encode_element_write(b"", element) for element in added)
 
 
+def conflicting_fields(found: Found[bytes], before: bytes, after: bytes) -> list[str]:
+    """Return the edited fields of a map whose current state is neither the old nor the new one."""
+    texts = before, after, text_of(found, Resolution.MAP).encode()
+    old, new, current = (_parse(text, Resolution.MAP) for text in texts)
+    return [
+        name
+        for name in old | new
+        if old.get(name) != new.get(name)
+        and current.get(name) not in (old.get(name), new.get(name))
+    ]
+
+
 def is_empty(text: bytes, resolution: Resolution) -> bool:
     """Return whether a JSON text is an empty set or map, or a counter of zero."""
     return not _parse(text, resolution)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from kvorum.api.admin.data_page import element_text, item_editor
+from kvorum.api.admin.data_page.data_browser import condition_flags
 from kvorum.api.admin.schemas import (
     Encoding,
     Key,
@@ -22,7 +23,13 @@ from kvorum.api.admin.schemas import (
 )
 from kvorum.api.http.exchange import HttpResponse
 from kvorum.api.openapi_schemas import Bytes, bytes_document
-from kvorum.client.arguments import CURRENT_VALUES, PutOptions, content_type_bytes, table_name
+from kvorum.client.arguments import (
+    CURRENT_VALUES,
+    PutOptions,
+    content_type_bytes,
+    put_ttl,
+    table_name,
+)
 from kvorum.client.ops.requests import make_change, make_put
 from kvorum.client.results import live_versions, oldest_first
 from kvorum.errors import BadContext, BadRequest, Conflict
@@ -66,6 +73,8 @@ class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
     after: dict[str, Any] | list[Any] | int | str
     sort_key: str = ""
     encoding: Encoding = "text"
+    # Fail with ``conflict`` if an edited field of a map is no longer as in ``before``.
+    if_unchanged: bool = False
 
 
 async def open_record(api: "Api", request: Request) -> HttpResponse:
@@ -99,20 +108,16 @@ async def put_value(api: "Api", request: Request) -> HttpResponse:
     sort_key = decoded(body.sort_key, body.key_encoding, "sort_key")
     context = CURRENT_VALUES if body.context is msgspec.UNSET else _decoded_context(body.context)
     if body.expiry_us is msgspec.UNSET:
-        stored = await client.table(body.table).put(
-            key,
-            value,
-            context=context,
-            sort_key=sort_key,
-            content_type=body.content_type,
-            ttl_seconds=body.ttl_seconds,
-        )
+        ttl = put_ttl(body.ttl_seconds)
     else:
         _check_expiry(body.expiry_us, body.ttl_seconds, api.cluster_time_us)
-        content_type = content_type_bytes(body.content_type)
-        options = PutOptions(ttl=ABSOLUTE_EXPIRY + body.expiry_us, content_type=content_type)
-        put = make_put(table_name(body.table), key, value, context, sort_key, options)
-        stored = await client.runtime.run(put)
+        ttl = ABSOLUTE_EXPIRY + body.expiry_us
+    if body.if_unchanged and body.context is msgspec.UNSET:
+        raise BadRequest("`if_unchanged` needs the `context` that a read of this key returned")
+    options = PutOptions(ttl=ttl, content_type=content_type_bytes(body.content_type))
+    flags = condition_flags(api, body.table, body.if_unchanged)
+    put = make_put(table_name(body.table), key, value, context, sort_key, options, flags)
+    stored = await client.runtime.run(put)
     return json_response(stored_document(body.key, stored, client.topology))
 
 
@@ -139,6 +144,10 @@ async def change_elements(api: "Api", request: Request) -> HttpResponse:
             f"the {resolution.name.lower()} has been deleted or has expired in the meantime; "
             "open it again"
         )
+    if body.if_unchanged and resolution is Resolution.MAP:
+        fields = element_text.conflicting_fields(found, _text(body.before), _text(body.after))
+        if fields:
+            raise Conflict(f"another client has changed the field {fields[0]!r} in the meantime")
     # Without a time to live, a change would extend the lifetime to the table's default.
     ends = [version.expiry for version in live_versions(found)]
     ttl = ABSOLUTE_EXPIRY + max(ends) if ends and all(ends) else 0

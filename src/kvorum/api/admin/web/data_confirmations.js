@@ -48,7 +48,8 @@ async function mayDiscardEdits(area = document) {
 }
 
 /* Reads a record again just before a write, and warns if it is no longer the one that the user saw.
-   Returns the state that the write is to be based on, or null if the user cancels.
+   Returns the state that the write is to be based on, or null if the user cancels. The state has
+   `isUnchecked` if the user wants to write although the record cannot be read.
 
    `read` returns a state like `seen`, and `identify` the part of a state that must be unchanged.
    `explain` returns the content of the warning for a state: what it is, and what the write makes of it.
@@ -63,7 +64,7 @@ async function confirmChanges(view, { seen, read, identify, explain, action, isD
     } catch (error) {
       // A cluster can accept writes while it cannot serve reads.
       const content = [`It is unknown whether ${recordName(view)} has changed: ${withPeriod(error.message)}`];
-      return await confirmAction({ title: "The record could not be read", content, action }) ? seen : null;
+      return await confirmAction({ title: "The record could not be read", content, action }) ? { ...seen, isUnchecked: true } : null;
     }
     const isUnchanged = JSON.stringify(identify(current)) === JSON.stringify(identify(seen));
     if (isUnchanged || warnings === WARNINGS_MAX) return current;

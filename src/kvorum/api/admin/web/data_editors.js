@@ -20,6 +20,9 @@ function fillTextarea(textarea, text) {
   textarea.scrollTop = 0;
 }
 
+/* Lets the node refuse a write if the record changes after the page's last check. That needs a read too. */
+const contextOf = current => ({ context: current.context, if_unchanged: !current.isUnchecked });
+
 const readEditable = view => request("api/editable", { query: recordQuery(view) });
 
 /* Reads the record for a new editor. Returns null if the user keeps an unsaved edit in `area`, or
@@ -143,7 +146,7 @@ async function deleteRecord(view) {
   });
   if (!current) return updateRecord(view, await readRecord(view));
   const path = table.isDynamoDb ? "api/item/delete" : "api/delete";
-  if (exists(current)) await sendWrite(view, path, { ...recordQuery(view), context: current.context });
+  if (exists(current)) await sendWrite(view, path, { ...recordQuery(view), ...contextOf(current) });
   view.panel.replaceChildren();
   updateRecord(view, emptyRecord(view.record.sort_key));
   showNotice(exists(current) ? `Deleted ${recordName(view)}.` : `${recordName(view)} was already gone.`);

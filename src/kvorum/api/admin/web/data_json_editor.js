@@ -95,7 +95,8 @@ async function editCrdt(view) {
   const seen = await readForEditor(view);
   if (!seen) return;
   const kind = view.table.resolution;
-  openJsonEditor(view, { seen, kind, label: `The ${kind} as JSON`, path: "api/elements", target: recordQuery(view) });
+  const target = { ...recordQuery(view), if_unchanged: true };
+  openJsonEditor(view, { seen, kind, label: `The ${kind} as JSON`, path: "api/elements", target });
 }
 
 /* The editor of an item is below the grid, and replaces that of any other item. */

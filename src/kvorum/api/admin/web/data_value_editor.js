@@ -108,7 +108,7 @@ async function editValue(view) {
     const now = latest ? ["It now contains:", ...current.values.map(createValuePreview)] : [];
     return {
       path: "api/key",
-      body: { ...place, ...result, ...encodings, value: toBase64(value), context: current.context },
+      body: { ...place, ...result, ...encodings, value: toBase64(value), ...contextOf(current) },
       explanation: [...now, "After saving, it will contain only:", createValuePreview(result)],
       question,
     };
