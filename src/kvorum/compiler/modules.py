@@ -37,15 +37,18 @@ COMPILED: Final = {
     "client/ops": "bulk_window multi_request request_state requests",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
-    " description_fences dynamodb_storage prefetch replica_reads requests",
+    " description_fences dynamodb_storage prefetch replica_reads requests"
+    " change_feed change_feed_start change_reader",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
     " leader log open_checks primary_region replaced_records retention saved_put_ids terms"
     " upkeep",
+    "features/follow": "survey",
+    "features/listing": "gathered_pages key_quorum key_survey page_rows",
     "features/ranges": "range_read",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
     "model/cluster": "ring",
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
-    " record stored_record version_vector",
+    " reapable record stored_record version_vector",
     "protocol": "clock_monitor core environment feature node outcomes request_handlers"
     " shared_state timers",
     "protocol/connections": "fair_queue inbound input_pacing outbound peer_connector session",
