@@ -106,7 +106,7 @@ def test_set_that_does_not_wait_for_its_read_fails_on_a_node_that_was_just_cut_o
     monkeypatch, capsys
 ):
     """This is why a ``set`` needs two round trips even if the replicas agree."""
-    arguments = ["--rows", "^3 nodes, one just cut off only from its peers.*: siblings set$"]
+    arguments = ["--rows", "^3 nodes.*just.*peers.*: siblings set$"]
     assert main(arguments) == 0
     skip_read = (
         "self.on_read(self._with_local_record(b'')) "
