@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from kvorum.model.keyspace import SPACE_MISSED
 from kvorum.model.records.causal_context import context_of_record
 from kvorum.model.records.merge import dot_set_of
 from kvorum.model.records.record import Value, highest_clock, split_values
@@ -59,7 +60,7 @@ class ReapingCluster:
         store_delete = harness.store.delete
 
         def watched(key: bytes) -> None:
-            stored = harness.store.get(key)
+            stored = harness.store.get(key) if not key.startswith(SPACE_MISSED) else None
             # Otherwise the partition is being set aside as stale, not reaped.
             if stored and generation_of(harness.node, key) >= 0:
                 self.reaped.merge(dot_set_of(record_of(stored)))

@@ -58,6 +58,8 @@ def test_all_members_are_listed_even_if_no_status_can_be_read():
         async def statuses(self):
             raise QuorumNotMet("no node is reachable")
 
+        client = statuses
+
     one = OneNode(count=3)
     response = ask(AdminPort(idle_node(one), ADDRESS, Unreachable()), "/metrics/targets")
     groups = json.loads(response.body)

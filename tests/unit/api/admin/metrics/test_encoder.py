@@ -1,6 +1,7 @@
 """A scrape of many tables consists of small parts that together form one valid document."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from prometheus_client import exposition, parser
@@ -61,7 +62,7 @@ def test_event_loop_runs_between_the_parts(one, monkeypatch):
     monkeypatch.setattr(handlers, "SCRAPE_STEP_SECONDS", 0)
 
     async def count_iterations():
-        api = handlers.Api(idle_node(one), ADDRESS, None)
+        api = handlers.Api(idle_node(one), ADDRESS, SimpleNamespace(client=None))
         scrape = asyncio.create_task(api.metrics(Request({}, {})))
         iterations = 0
         while not scrape.done():

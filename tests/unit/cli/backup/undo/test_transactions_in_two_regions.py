@@ -44,7 +44,7 @@ def _accounts(cluster):
 
 
 def test_undo_reverts_items_and_detects_later_transactions(client, incident, monkeypatch):
-    monkeypatch.setattr(CutRounds, "_is_replicated", lambda *_: False)  # Undo values stay.
+    monkeypatch.setattr(CutRounds, "_advance_if_replicated", lambda *_: None)  # Undo values stay.
     with incident.period():
         transact(client, a="bad", b=None, c="bad")
     transact(client, c="newer")
@@ -57,7 +57,7 @@ def test_undo_reverts_items_and_detects_later_transactions(client, incident, mon
 
 def test_removal_of_undo_values_is_not_a_write(cluster, client, incident, monkeypatch):
     with monkeypatch.context() as patch, incident.period():
-        patch.setattr(CutRounds, "_is_replicated", lambda *_: False)
+        patch.setattr(CutRounds, "_advance_if_replicated", lambda *_: None)
         transact(client, a="bad", b=None, c=None)
     cluster.sleep(10)
     incident.save()
@@ -71,7 +71,7 @@ def test_removal_of_undo_values_is_not_a_write(cluster, client, incident, monkey
 
 
 def test_restore_writes_items_without_their_undo_values(client, incident, monkeypatch):
-    monkeypatch.setattr(CutRounds, "_is_replicated", lambda *_: False)
+    monkeypatch.setattr(CutRounds, "_advance_if_replicated", lambda *_: None)
     with incident.period():
         transact(client, a="new", b=None)
     run_operation(client, "DeleteTable", {"TableName": NAME}, True)

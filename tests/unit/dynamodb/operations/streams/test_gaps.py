@@ -117,9 +117,10 @@ def test_timestamp_is_refused_only_before_a_gap(
 def test_timestamp_is_refused_if_the_order_of_later_changes_is_gone(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The changes are of one item, because those in other logs could still be ordered anew."""
     before = moment(table)
-    for key in range(3):
-        table.put(key)
+    for version in range(3):
+        table.put(1, version=str(version))
         table.node.pass_time(1_000)
         read(table, table.iterators()[0])
     monkeypatch.setattr(ShardOrder, "_pages_in", lambda order, entries: [])
