@@ -27,6 +27,7 @@ from kvorum.local.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
 from kvorum.model.quorum import Durability
 from kvorum.server.disk.engine_benchmark import evict_page_cache
+from kvorum.server.disk.engine_registry import default_engine
 from kvorum.wire.messages import StatusAnswer
 
 VICTIM: Final = "c"
@@ -48,7 +49,7 @@ class Plan(NamedTuple):
     records: int = 12_000_000
     memory_megabytes: int = 600  # The limit of each node, or 0 for none.
     data_set: str = "native"
-    engine: str = "lmdb"
+    engine: str = default_engine()
     steps: tuple[str, ...] = STEPS
     requests: int = 5000  # The number of gets, of missed writes, and of the small table's records.
     partitions: int = DEFAULT_PARTITIONS
@@ -73,7 +74,7 @@ class Run:
             for name in ("a", "b", VICTIM, NEWCOMER)
             if plan.memory_megabytes
         }
-        self._topology = topology = local_topology(plan.partitions, Durability.ONE)
+        self._topology = topology = local_topology(plan.partitions, Durability.QUORUM)
         used = {member.port for member in topology.members}
         api, self._newcomer_port = [port for port in free_ports(NODES + 2) if port not in used][:2]
         settings = {"FLUSH_BYTES": plan.flush_bytes, "OVERLAY_BYTES_MAX": 4 * plan.flush_bytes}

@@ -180,7 +180,7 @@ def command(
         bool, typer.Option("--restore", help="Add the restore to the steps of --only.")
     ] = False,
     value_bytes: Annotated[int, typer.Option(min=0, help="Size of each value.")] = 200,
-    engine: Annotated[str, typer.Option(help="A storage engine that uses files.")] = "lmdb",
+    engine: Annotated[str, typer.Option(help="A storage engine that uses files.")] = Plan().engine,
     calls: Annotated[int, typer.Option(min=1, help="Concurrent put_many calls of the load.")] = 1,
     is_compiled: IsCompiled = False,
     results: Results = RESULTS,

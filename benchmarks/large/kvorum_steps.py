@@ -67,7 +67,7 @@ def measure(plan: Plan, records: int, folder: Path, console: Console, report: Re
 @contextmanager
 def _started(plan: Plan, folder: Path) -> Iterator[LocalCluster]:
     folder.mkdir()
-    topology = local_topology(plan.partitions, Durability.ONE)
+    topology = local_topology(plan.partitions, Durability.QUORUM)
     with LocalCluster(topology, folder, plan.engine) as cluster:
         cluster.start()
         cluster.wait_until_ready(whole=True)

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
+from kvorum.server.disk.engine_registry import default_engine
 
 
 class Step(StrEnum):
@@ -25,7 +26,7 @@ class Plan(NamedTuple):
     sizes: tuple[int, ...] = (200_000, 2_000_000)  # in ascending order
     steps: frozenset[Step] = frozenset(Step)
     value_bytes: int = 200
-    engine: str = "lmdb"
+    engine: str = default_engine()
     partitions: int = DEFAULT_PARTITIONS
     is_compiled: bool = False
     missed_writes: int = 30_000  # during the reboot

@@ -36,6 +36,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.local.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.model.cluster.topology import DEFAULT_N, Topology
 from kvorum.model.quorum import Durability
+from kvorum.server.disk.engine_registry import default_engine
 from scripts import compiled
 
 KINDS: Final = ("ordinary", "atomic", "dynamodb")
@@ -227,12 +228,12 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         os.environ["PYTHONPATH"] = str(compiled.folder())  # for the nodes and the clients
     all_rows = []
     for kind in plan.kinds:
-        topology = local_topology(plan.partitions, Durability.ONE)
+        topology = local_topology(plan.partitions, Durability.QUORUM)
         taken = {member.port for member in topology.members}
         ports = [NodePorts(dynamodb=port) for port in free_ports(2 * NODES) if port not in taken]
         with (
             tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder,
-            LocalCluster(topology, Path(folder), "lmdb", ports=ports[:NODES]) as cluster,
+            LocalCluster(topology, Path(folder), default_engine(), ports=ports[:NODES]) as cluster,
         ):
             cluster.start()
             cluster.wait_until_ready()

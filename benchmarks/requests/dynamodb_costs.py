@@ -21,6 +21,7 @@ from benchmarks.requests import dynamodb_scenarios as scenarios
 from benchmarks.requests.dynamodb_client import Sample, Servers
 from benchmarks.requests.dynamodb_throughput import EMULATOR, create_table, emulator
 from benchmarks.requests.dynamodb_workloads import STREAM, Workload, create, prepare, workloads
+from kvorum.server.disk.engine_registry import default_engine
 from scripts import compiled
 
 FIGURE: Final = "The costs of DynamoDB applications on three durable nodes"
@@ -61,7 +62,7 @@ def _on_default_nodes(plan: Plan, folder: Path, source: Path, console: Console) 
     with ExitStack() as stack:
         options = ["--partitions", str(plan.partitions)]
         cluster = kvorum_cluster(
-            "lmdb", None, folder, 3, "--dynamodb", source, init_options=options
+            default_engine(), None, folder, 3, "--dynamodb", source, init_options=options
         )
         targets = [nodes := Servers(stack.enter_context(cluster))]
         try:

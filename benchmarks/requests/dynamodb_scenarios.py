@@ -12,6 +12,7 @@ from benchmarks.harness.clusters import ClusterFailed, kvorum_cluster
 from benchmarks.harness.cpu_time import settle
 from benchmarks.requests import dynamodb_workloads as orders
 from benchmarks.requests.dynamodb_client import Request, Servers, request
+from kvorum.server.disk.engine_registry import default_engine
 
 SYNC_SECONDS: Final = 0.2
 # Runs "python -m kvorum ..." with a delay in each sync of the write-ahead log.
@@ -121,7 +122,7 @@ def transaction_syncs(folder: Path, source: Path, rounds: int) -> list[Ratio]:
     """Time transactions on idle nodes whose syncs are so slow that nothing else counts."""
     under, options = [sys.executable, "-c", SLOW_SYNCS], ["--partitions", "4"]
     with kvorum_cluster(
-        "lmdb", None, folder, 3, "--dynamodb", source, under, init_options=options
+        default_engine(), None, folder, 3, "--dynamodb", source, under, init_options=options
     ) as cluster:
         servers, requests, durations = Servers(cluster), orders.Requests(), []
         orders.create(servers, "plain", [])

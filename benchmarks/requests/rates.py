@@ -1,7 +1,7 @@
 """Measure the CPU time of requests at an ordinary rate and under full load, and that of idling.
 
 At an ordinary rate, a node wakes up for each message, so a request costs many times what it costs
-in the batches of a saturated node. Each build has three LMDB nodes with flushed records on the
+in the batches of a saturated node. Each build has three default nodes with flushed records on the
 first core. The references are an earlier build, and a Redis primary with two replicas that syncs
 its log before it responds. Ratios are computed within each round.
 """
@@ -41,6 +41,7 @@ from benchmarks.requests import dynamodb_workloads, peers
 from benchmarks.requests.dynamodb_client import Servers
 from kvorum.client.sync_client import Client
 from kvorum.model.cluster.topology import DEFAULT_PARTITIONS
+from kvorum.server.disk.engine_registry import default_engine
 from scripts import compiled
 
 FIGURE: Final = "CPU time of all nodes for one request, or of one idle node for one second"
@@ -89,7 +90,9 @@ def _fill(cluster: Cluster, records: int) -> bytes:
 def _kvorum(plan: Plan, build: str, cores: tuple[int, int], folder: Path) -> Iterator[Target]:
     source = plan.builds[build]
     partitions = plan.baseline_partitions if build == "baseline" else DEFAULT_PARTITIONS
-    start = partial(kvorum_cluster, "lmdb", cores[0], folder, api="--dynamodb", source=source)
+    start = partial(
+        kvorum_cluster, default_engine(), cores[0], folder, api="--dynamodb", source=source
+    )
     under = ["env", f"KVORUM_FLUSH_BYTES={SMALL_FLUSH_BYTES}"]
     with start(under=under, init_options=[f"--partitions={partitions}"]) as filled:
         table_id = _fill(filled, plan.records)

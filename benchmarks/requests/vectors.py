@@ -33,6 +33,7 @@ from benchmarks.harness.cpu_time import settle
 from benchmarks.harness.options import Build, IsCompiled, Results, Rounds, Seconds
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.requests.dynamodb_client import Request, Servers, connect, request, send
+from kvorum.server.disk.engine_registry import default_engine
 from scripts import compiled
 
 # Idle threads of the library would spin, and their CPU time would flatter the nodes.
@@ -220,9 +221,11 @@ def command(
     console, source = Console(), build or (compiled.folder() if is_compiled else compiled.SOURCE)
     with TemporaryDirectory() as name:
         folder = Path(name)
-        with kvorum_cluster("lmdb", None, folder, 3, "--dynamodb", source) as cluster:
+        with kvorum_cluster(default_engine(), None, folder, 3, "--dynamodb", source) as cluster:
             rows = measure(Servers(cluster), vectors, dimensions, rounds, seconds, console)
-        with kvorum_cluster("lmdb", None, folder, source=source, restart=cluster) as restarted:
+        with kvorum_cluster(
+            default_engine(), None, folder, source=source, restart=cluster
+        ) as restarted:
             settle(restarted.pids)
             stored = disk_bytes(folder / NAMES[0]) / (vectors + vectors // 10)
     sizes_kb = [(stored / 1e3, dimensions * 4 / 1e3)]
