@@ -311,7 +311,7 @@ def test_failures_on_the_plain_node_are_grouped_by_error_and_line(tmp_path):
 
 
 def test_findings_and_their_report_can_be_used_without_pytest():
-    modules = "check.report", "check.partial_results", "strict.accepted_findings"
-    imports = ", ".join(f"kvorum.testing.{name}" for name in modules)
+    modules = "report", "partial_results", "strict.accepted_findings"
+    imports = ", ".join(f"kvorum.dynamodb.check.{name}" for name in modules)
     program = f"import sys; sys.modules['pytest'] = None; import {imports}"
     subprocess.run([sys.executable, "-c", program], check=True)
