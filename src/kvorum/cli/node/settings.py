@@ -40,6 +40,8 @@ DEFAULT_PORTS: Final = {
 }
 # The similarity, from 0 to 1, above which a variable counts as a misspelled setting.
 TYPO_CUTOFF: Final = 0.8
+# A variable with this ending is meant as a size limit of the node, even if no setting is similar.
+SIZE_LIMIT_SUFFIX: Final = "_bytes_max"
 
 _FIELDS: Final = {field.name: field.type for field in msgspec.structs.fields(NodeConfig)}
 
@@ -52,7 +54,7 @@ def read_config(file: Path | None, environment: Mapping[str, str] = os.environ) 
         for key, setting in _read_toml(file).items():
             values[key] = _converted(f"{file}: {key}", key, setting, strict=True)
             origin[key] = f"{file}: "
-    _reject_misspelled_variables(environment)
+    _reject_unknown_variables(environment)
     for key in _FIELDS:
         variable = VARIABLE_PREFIX + key.upper()
         if text := bare(environment.get(variable, "")):  # An empty variable counts as unset.
@@ -81,12 +83,12 @@ def _check_engine(name: str, origin: str) -> None:
         raise SettingsInvalid(f"{origin}{error}") from None
 
 
-def _reject_misspelled_variables(environment: Mapping[str, str]) -> None:
-    """Raise if an environment variable looks like a misspelled setting.
+def _reject_unknown_variables(environment: Mapping[str, str]) -> None:
+    """Raise if an environment variable looks like a setting, but there is no such setting.
 
-    Without this check, the misspelled variable would be silently ignored. Other ``KVORUM_``
-    variables are allowed, for example ``KVORUM_NODES``, the variables of the tests, and those that
-    an orchestrator sets for a service named kvorum.
+    Without this check, the variable would be silently ignored. Other ``KVORUM_`` variables are
+    allowed, for example ``KVORUM_NODES``, the variables of the tests, and those that an
+    orchestrator sets for a service named kvorum.
     """
     for variable in environment:
         name = variable.removeprefix(VARIABLE_PREFIX).lower()
@@ -96,6 +98,10 @@ def _reject_misspelled_variables(environment: Mapping[str, str]) -> None:
             raise SettingsInvalid(
                 f"{variable}: there is no such setting; did you mean "
                 f"{VARIABLE_PREFIX}{similar.upper()}?"
+            )
+        if name.endswith(SIZE_LIMIT_SUFFIX) and bare(environment[variable]):
+            raise SettingsInvalid(
+                f"{variable}: there is no such setting; `kvorum settings` lists all settings"
             )
 
 

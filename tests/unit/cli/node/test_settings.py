@@ -55,6 +55,24 @@ def test_error_for_an_invalid_setting_shows_its_source_and_the_fix(
     caught.match(expected)
 
 
+def test_unknown_size_limit_is_rejected_in_a_file_and_in_a_variable(tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text("missed_keys_bytes_max = 1000\n")
+    with pytest.raises(SettingsInvalid, match="missed_keys_bytes_max"):
+        read_config(file, {})
+    with pytest.raises(SettingsInvalid, match="KVORUM_MISSED_KEYS_BYTES_MAX"):
+        read_config(None, {"KVORUM_MISSED_KEYS_BYTES_MAX": "1000"})
+
+
+def test_empty_and_unrelated_variables_are_ignored() -> None:
+    variables = {
+        "KVORUM_MISSED_KEYS_BYTES_MAX": "",
+        "KVORUM_SERVICE_PORT": "7401",
+        "UPLOAD_BYTES_MAX": "1000",
+    }
+    assert read_config(None, variables) == NodeConfig()
+
+
 @pytest.mark.parametrize("given", ["2000\r", '"2000"', " 2000 "])
 def test_quotes_and_whitespace_in_variables_are_ignored(given: str) -> None:
     assert read_config(None, {"KVORUM_REQUEST_TIMEOUT_MS": given}).request_timeout_ms == 2000
