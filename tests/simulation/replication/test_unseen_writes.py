@@ -58,6 +58,30 @@ def test_concurrent_updates_all_count_while_an_owner_is_unavailable(fault, node)
         assert asyncio.run(main(cluster)) == 10
 
 
+@pytest.mark.parametrize("fault", ["wrong clock", "full disk", "failing disk"])
+@pytest.mark.parametrize("node", "abc")
+def test_concurrent_updates_all_count_while_an_owner_refuses_writes(fault, node):
+    async def main(cluster):
+        async with AsyncExitStack() as stack:
+            opened = await connect_through(stack, cluster, "abc" * 3, only_given=False)
+            tables = [client.table("stats", values=kvorum.JSON) for client in opened]
+            await asyncio.gather(*[table.update("visits", increment) for table in tables])
+            return await tables[0]["visits"]
+
+    with Cluster() as cluster:
+        client = cluster.client()
+        client.create_table("stats", resolution="lww")
+        if fault == "wrong clock":
+            cluster.clock(node, 60)
+        elif fault == "full disk":
+            cluster._machine(node).disk.free_bytes = 0
+        else:
+            cluster._machine(node).disk.fail_append = True
+        client.table("stats").set("visits", b"0", w=2)
+        cluster.sleep(2)
+        assert asyncio.run(main(cluster)) == 9
+
+
 @pytest.mark.parametrize("rival", ["set", "delete"])
 @pytest.mark.parametrize("result", [b"result", kvorum.DELETE])
 def test_update_calls_its_function_again_after_a_write_through_any_node(rival, result):
