@@ -4,7 +4,8 @@ A loop that moves each record to a later key would otherwise meet it again on a 
 the client writes a record that an open iterator has yet to fetch, the runtime therefore reads that
 record. The iterator keeps only its *earlier state*, which is whether it existed, and skips a record
 that did not. Other records are yielded as their page has them, because a loop that got an earlier
-value could write it back over an acknowledged write. Deletes, and writes of records that were
+value could write it back over an acknowledged write. A delete reads too, because a record that
+is deleted and written again would otherwise count as new. Touches, and writes of records that were
 already fetched, need no read.
 
 All writes of the client count, because a loop may pass its records to other threads or tasks.
@@ -22,7 +23,7 @@ from typing import Any, NamedTuple
 from kvorum.client.ops.requests import Put, Request
 from kvorum.errors import KvorumError, NoNodeReachable, OutcomeUnknown
 from kvorum.model.key_hashing import engine_key
-from kvorum.wire.client_frames import CHANGE, TOMBSTONE
+from kvorum.wire.client_frames import TOUCH
 
 Place = tuple[bytes, bytes]  # A partition key and a sort key.
 
@@ -59,7 +60,7 @@ class EarlierStates(ABC):
             place
             for put in puts
             if put.table == self._table
-            and _can_add_value(put)
+            and not put.flags & TOUCH
             and (place := self._place_ahead(put, hash_key)) is not None
             and place not in self._states
         )
@@ -111,8 +112,3 @@ class StateRead(NamedTuple):
 def follows_in_ring(place: Place, last: Place, table_id: bytes, hash_key: bytes) -> bool:
     """Return whether a listing of a table reaches ``place`` after ``last``."""
     return engine_key(hash_key, table_id, *place) > engine_key(hash_key, table_id, *last)
-
-
-def _can_add_value(put: Put[Any]) -> bool:
-    """Return whether a write is neither a delete nor a touch."""
-    return not put.flags & TOMBSTONE or put.flags & CHANGE != 0

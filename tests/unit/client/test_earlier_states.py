@@ -97,6 +97,30 @@ def test_records_that_are_overwritten_ahead_are_still_yielded(cluster, iteration
     assert sorted([first, *names]) == NAMES
 
 
+@pytest.mark.parametrize("iteration", ITERATIONS)
+def test_records_that_are_deleted_and_rewritten_ahead_are_still_yielded(cluster, iteration):
+    table = filled(cluster.client(), iteration)
+    names = ITERATIONS[iteration](table)
+    first = next(names)
+    table.delete_many([place(iteration, name) for name in NAMES])
+    table.set_many({place(iteration, name): "rewritten" for name in NAMES})
+    assert sorted([first, *names]) == NAMES
+
+
+def test_maps_that_are_cleared_and_filled_ahead_are_still_yielded(cluster):
+    client = cluster.client()
+    client.create_table("carts", resolution="map")
+    carts = client.maps("carts")
+    for name in NAMES:
+        carts[name]["pen"] = 1
+    keys = carts.keys(**SMALL)
+    first = next(keys)
+    for name in NAMES:
+        carts[name].clear()
+        carts[name].update(book=1)
+    assert sorted([first, *keys]) == NAMES
+
+
 @pytest.mark.parametrize("iteration", ["range", "records"])
 @pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
 def test_record_that_is_overwritten_ahead_has_its_current_value(cluster, iteration, resolution):
