@@ -426,6 +426,16 @@ class ClockLease:
         self._waiting: list[Callable[[], None]] = []
         self._timer = Timer(shared.timers, self._resume_waiting)
 
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the lease is running out, and puts no longer wait for the disk to renew it."""
+        shared = self._shared
+        return (
+            self._pending != 0
+            and shared.env.now >= self._pending_since + LEASE_WAIT_US
+            and shared.clock.lease - shared.env.wall <= LEASE_LEFT_MIN_US
+        )
+
     def use(self) -> bool:
         """Note that a put needs a timestamp. Return False if it should ``wait`` for the lease."""
         shared = self._shared

@@ -58,7 +58,7 @@ def test_concurrent_updates_all_count_while_an_owner_is_unavailable(fault, node)
         assert asyncio.run(main(cluster)) == 10
 
 
-@pytest.mark.parametrize("fault", ["wrong clock", "full disk", "failing disk"])
+@pytest.mark.parametrize("fault", ["wrong clock", "full disk", "failing disk", "hung disk"])
 @pytest.mark.parametrize("node", "abc")
 def test_concurrent_updates_all_count_while_an_owner_refuses_writes(fault, node):
     async def main(cluster):
@@ -75,11 +75,27 @@ def test_concurrent_updates_all_count_while_an_owner_refuses_writes(fault, node)
             cluster.clock(node, 60)
         elif fault == "full disk":
             cluster._machine(node).disk.free_bytes = 0
+        elif fault == "hung disk":
+            cluster._machine(node).slowness = 10**7
+            cluster.sleep(15)  # The lease of the node's clock runs out.
         else:
             cluster._machine(node).disk.fail_append = True
         client.table("stats").set("visits", b"0", w=2)
         cluster.sleep(2)
         assert asyncio.run(main(cluster)) == 9
+
+
+@pytest.mark.parametrize("slowness", [6_000, 12_000, 10**7])
+def test_updates_remain_available_while_an_owner_cannot_renew_its_clock_lease(slowness):
+    with Cluster() as cluster:
+        client = cluster.client("b")
+        client.create_table("stats", resolution="lww")
+        table = client.table("stats", values=kvorum.JSON)
+        cluster._machine("a").slowness = slowness
+        for count in range(1, 21):
+            for key in ("k0", "k1", "k2", "k3", "k4"):
+                assert table.update(key, increment).value == count
+            cluster.sleep(1.5)
 
 
 @pytest.mark.parametrize("rival", ["set", "delete"])
