@@ -493,6 +493,10 @@ class QuorumRead(HintReader):
         link = replica.large_link if self.expects_large_record() else replica.link
         if self.answered or not self.send_read(link):
             self._fail(peer)
+        elif self.env.now - self.started_at >= link.latency.hedge_after:
+            # The link sees only prompt responses, but the peer may postpone the read indefinitely.
+            # For example, a peer whose disk has failed cannot enter a new reap generation.
+            self.on_slow(peer)
 
     def expects_large_record(self) -> bool:
         """Hook: return whether a retry should use the separate connection for large records."""
