@@ -5,7 +5,7 @@ not count toward ``r``. They are read **before** the owners, because a hint that
 between would otherwise be missed on both nodes.
 
 A holder that does not respond is on the other side of a network partition, or down. The read then
-continues without it, as it does without a holder that keeps postponing the read.
+continues without it.
 """
 
 from abc import abstractmethod
@@ -113,10 +113,7 @@ class HintRead(ReplyHandler):
 
     @override
     def on_later(self, peer: int) -> None:
-        if self._read.env.now - self._started_at >= UNRESPONSIVE_AFTER.us:
-            # A holder whose disk has failed can postpone the read indefinitely.
-            self._finish(peer)
-        elif self._awaits(peer):
+        if self._awaits(peer):
             self._send(self._awaited[peer])
 
     @override

@@ -48,7 +48,7 @@ from abc import abstractmethod
 from enum import Enum
 from typing import Final
 
-from kvorum.base.durations import PEER_WAIT, UNRESPONSIVE_AFTER
+from kvorum.base.durations import PEER_WAIT
 from kvorum.base.fault_points import NO_FAULTS
 from kvorum.base.overrides import override
 from kvorum.model.binary import count_bits
@@ -491,16 +491,11 @@ class QuorumRead(HintReader):
     def on_later(self, peer: int) -> None:
         replica = self.replicas.by_member[peer]
         link = replica.large_link if self.expects_large_record() else replica.link
-        waited_us = self.env.now - self.started_at
-        if 0 < self.write_quorum < self.r and waited_us >= UNRESPONSIVE_AFTER.us:
-            # The write may not need this peer, so let the read lower its quorum.
-            self.refused |= replica.bit
+        if self.answered or not self.send_read(link):
             self._fail(peer)
-        elif self.answered or not self.send_read(link):
-            self._fail(peer)
-        elif waited_us >= link.latency.hedge_after:
+        elif self.env.now - self.started_at >= link.latency.hedge_after:
             # The link sees only prompt responses, but the peer may postpone the read indefinitely.
-            # For example, a peer whose disk has failed cannot enter a new reap generation.
+            # For example, a peer with a full write buffer cannot enter a new reap generation.
             self.on_slow(peer)
 
     def expects_large_record(self) -> bool:

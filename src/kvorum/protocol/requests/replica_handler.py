@@ -30,7 +30,7 @@ from kvorum.model.records.stored_record import (
     with_local_dot,
 )
 from kvorum.protocol.disk.space import Write
-from kvorum.protocol.health.conditions import Conditions
+from kvorum.protocol.health.conditions import Condition, Conditions
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.actions import READ, READ_QUORUM, WRITE
 from kvorum.protocol.replicas.merge_remote import Merger
@@ -453,6 +453,13 @@ class ReplicaHandler(BatchHandler):
         the sender must read the record again.
         """
         if generation > local_generation:
+            refusal, conditions = self._buffer.refusal, self._conditions
+            if refusal is not None and (
+                conditions.has(Condition.STORAGE_FAULT) or conditions.has(Condition.HUNG_DISK)
+            ):
+                # This node cannot store the new generation soon, so the sender must not wait.
+                self.payload = str(refusal).encode()
+                return UNWRITABLE
             self._generations.ask_holders(partition)
             self.payload = b""
             return LATER
