@@ -584,7 +584,7 @@ def never_reaps(patch: Patch) -> None:
     patch.setattr(ReapRounds, "work_for", lambda self, allowance: 0)
 
 
-@caught_by("hint shed", seed=171)
+@caught_by("hint shed")
 def evicts_hints_that_no_owner_has(patch: Patch) -> None:
     patch.setattr(Eviction, "_covers", lambda self, key, claim: True)
 
