@@ -57,6 +57,8 @@ NO_DOT: Final = bytes(DOT_BYTES)
 NAME_BYTES_MAX: Final = 0xFFFF
 FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
+# Searching a record for more names than this costs more than decoding all its elements once.
+SEARCHED_NAMES_MAX: Final = 32
 # Option of a change: its time to live replaces the lifetime, instead of only extending it.
 EXACT_LIFETIME: Final = 1
 # Option of a set's change: a removal applies to all elements with an equal JSON form
@@ -186,6 +188,7 @@ def apply_element_change(
         record
         and new
         and not is_exact
+        and len(elements) <= SEARCHED_NAMES_MAX
         and not record_flags(record, 0)
         and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
     ):
