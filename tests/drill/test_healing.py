@@ -1,7 +1,7 @@
 """Links between five real nodes are restored in various orders, with clients on each host.
 
 A client is *entitled* to service as soon as it can reach a node that can reach another node. Two
-nodes are enough to write any key, if only as hints.
+nodes are enough to write any key, if only as hints, and to read it sloppily.
 
 ``KVORUM_DRILL_HEALINGS=20 python -m scripts.stages drill`` runs more rounds, and ``pytest -s``
 prints the results.
@@ -120,7 +120,9 @@ def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
     gaps: list[float] = []
     with network_cluster(5) as cluster, ExitStack() as stack:
         names = list(cluster.processes)
-        probes = {name: stack.enter_context(cluster.probing(name, 1)) for name in names}
+        probes = {
+            name: stack.enter_context(cluster.probing(name, 1, sloppy=True)) for name in names
+        }
         for _ in range(ROUNDS):
             for shape, steps in SHAPES.items():
                 periods = run(cluster, steps(names, random))

@@ -190,8 +190,8 @@ def test_both_sides_of_a_network_partition_stay_available_and_converge() -> None
         wanted = cluster.fill(KEYS)
         cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)
         with (
-            cluster.probing(CLIENT, CLIENTS) as near,
-            cluster.probing(OTHER_CLIENT, CLIENTS) as far,
+            cluster.probing(CLIENT, CLIENTS, sloppy=True) as near,
+            cluster.probing(OTHER_CLIENT, CLIENTS, sloppy=True) as far,
         ):
             time.sleep(CALM_SECONDS)
             phase = run_fault(cluster, split_in_two, "", wanted, near, far)

@@ -154,10 +154,15 @@ class NetworkCluster(LocalCluster):
             time.sleep(0.2)
 
     @contextmanager
-    def probing(self, host: str = CLIENT, threads: int = 4) -> Iterator[Probes]:
-        """Run clients on a host that keep writing and reading keys prefixed with its name."""
+    def probing(
+        self, host: str = CLIENT, threads: int = 4, sloppy: bool = False
+    ) -> Iterator[Probes]:
+        """Run clients on a host that keep writing and reading keys prefixed with its name.
+
+        Only ``sloppy`` reads are available on a side that has fewer than ``r`` of a key's owners.
+        """
         command = [*self.hosts.enter(host), sys.executable, "-m", "tests.support.processes.traffic"]
-        command += [",".join(self.near(host)), host, str(threads)]
+        command += [",".join(self.near(host)), host, str(threads), "sloppy" if sloppy else ""]
         with FairClock() as clock, Probes(command, self.folder / f"{host}.told", clock) as probes:
             probes.wait_for_first()
             yield probes

@@ -7,7 +7,7 @@
 A native client runs in its own process, so that it can use the code of any release. ``python -m
 tests.support.processes.traffic ADDRESSES PREFIX`` runs until standard input is closed. With a third
 argument ``THREADS``, it runs that many probing clients instead. They put their own keys and get
-earlier ones, with a short timeout.
+earlier ones, with a short timeout. A fourth argument ``sloppy`` makes these gets sloppy.
 """
 
 import json
@@ -242,23 +242,24 @@ def put_and_get(client: kvorum.Client, key: str) -> None:
     run_and_report("get", key, get)
 
 
-def probe(addresses: str, prefix: str) -> None:
+def probe(addresses: str, prefix: str, sloppy: bool | None) -> None:
     """Put new keys and get earlier ones until standard input is closed."""
     with kvorum.connect(addresses, timeout_seconds=PROBE_SECONDS) as client:
         table = client.table("default")
         for number in count(1):
             key, earlier = f"{prefix}-{number}", f"{prefix}-{number // 2 + 1}"
             run_and_report("put", key, partial(table.put, key, key.encode(), retry=True))
-            run_and_report("get", earlier, partial(table.get, earlier))
+            run_and_report("get", earlier, partial(table.get, earlier, sloppy=sloppy))
             if is_over():
                 return
 
 
-def main(addresses: str, prefix: str, threads: str = "") -> None:
+def main(addresses: str, prefix: str, threads: str = "", reads: str = "") -> None:
     if not threads:
         work(addresses, prefix)
     for number in range(int(threads or 0)):
-        threading.Thread(target=probe, args=(addresses, f"{prefix}-{number}")).start()
+        arguments = addresses, f"{prefix}-{number}", reads == "sloppy" or None
+        threading.Thread(target=probe, args=arguments).start()
 
 
 if __name__ == "__main__":
