@@ -39,13 +39,15 @@ from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.large.plan import check_count
 from kvorum.base.config import NodeConfig
-from kvorum.model.key_hashing import SORT_KEY_OFFSET
-from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.key_hashing import POSITION_BYTES, SECOND_HASH_BYTES
+from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.server.disk.engine_benchmark import evict_page_cache, opened_store, time_gets
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.storage.engine import Engine
 from kvorum.storage.flush import drain
 from kvorum.storage.store import Store
+from kvorum.storage.stored_keys import table_key
 from kvorum.storage.write_buffer import add_checksum
 
 FIGURE: Final = "Storage engines in one large store"
@@ -78,7 +80,8 @@ def _opener(name: str, folder: Path) -> Callable[[], Engine]:
 
 
 def _random_key(random: Random, first_byte: int) -> bytes:
-    return SPACE_RECORDS + bytes([first_byte]) + random.randbytes(SORT_KEY_OFFSET - 2)
+    position = bytes([first_byte]) + random.randbytes(POSITION_BYTES - 1)
+    return SPACE_RECORDS + position + DEFAULT_TABLE_ID + random.randbytes(SECOND_HASH_BYTES)
 
 
 def _fill(plan: Plan, name: str, folder: Path, stored: int, wanted: int) -> None:
@@ -91,7 +94,8 @@ def _fill(plan: Plan, name: str, folder: Path, stored: int, wanted: int) -> None
             for first_byte in range(SLICES):
                 for _ in range(first_byte, count, SLICES):
                     key = _random_key(random, first_byte)
-                    rows.append((key, add_checksum(key, random.randbytes(plan.record_bytes))))
+                    stored_row = add_checksum(key, random.randbytes(plan.record_bytes))
+                    rows.append((table_key(key), stored_row))
                 if len(rows) >= BATCH_RECORDS or first_byte == SLICES - 1:
                     engine.commit([], [], sorted(rows))
                     rows = []
@@ -170,8 +174,8 @@ def _measure_scan(store: Store, records: int) -> float:
 
 def _sample_keys(engine: Engine, count: int, random: Random) -> list[bytes]:
     """Return existing keys from the whole key space, in random order."""
-    starts = [_random_key(random, random.randrange(SLICES)) for _ in range(count)]
-    return [key for start in starts for key, _ in engine.scan(start, SPACE_HINTS, 1)]
+    starts = [table_key(_random_key(random, random.randrange(SLICES))) for _ in range(count)]
+    return [key for start in starts for key, _ in engine.scan(start, BEYOND_BY_TABLE, 1)]
 
 
 def _measure(plan: Plan, name: str, folder: Path, records: int, count: int) -> dict[str, float]:
