@@ -57,7 +57,7 @@ NO_DOT: Final = bytes(DOT_BYTES)
 NAME_BYTES_MAX: Final = 0xFFFF
 FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
-# Searching a record for more names than this costs more than decoding all its elements once.
+# Each searched name costs a pass over the record, so a larger change decodes the record instead.
 SEARCHED_NAMES_MAX: Final = 32
 # Option of a change: its time to live replaces the lifetime, instead of only extending it.
 EXACT_LIFETIME: Final = 1
