@@ -261,9 +261,11 @@ class ReplicaHandler(BatchHandler):
         if not rows:
             return OK
         first = rows[0][0]
+        # ``admit`` comes first, because it measures the space that the previous run has taken.
+        fits = self._space.admit(Write.RUN, len(body))
         if self._space.pauses(self._ring.partition_of_engine_key(first)):
             return self._refuse_for_space()
-        if not self._space.admit(Write.RUN, len(body)):
+        if not fits:
             # Check each record, so that deletes are stored even if the others do not fit.
             statuses = [self.on_put(key, copy, epoch, generation) for key, copy in rows]
             return OK if all(each == OK for each in statuses) else self._refuse_for_space()

@@ -4,9 +4,10 @@ import struct
 
 import pytest
 
+from kvorum.base.config import NodeConfig
 from kvorum.errors import OVERLOADED
 from kvorum.model.records.merge import encode
-from kvorum.model.records.record import record_digest
+from kvorum.model.records.record import first_record, record_digest
 from kvorum.model.records.stored_record import (
     NO_LOCAL_DOT,
     encode_stored_record,
@@ -37,6 +38,7 @@ from kvorum.wire.messages import TableDrop
 from kvorum.wire.record_runs import pack_run
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import OneNode, RecordingEnvironment, Refusal
+from tests.support.members import with_entry
 from tests.support.records import dot, seen_of_dots, value
 
 ALICE = b"alice"
@@ -121,6 +123,24 @@ def run_of(harness: OneNode, names: list[bytes], record: bytes) -> bytes:
     """Return the body of a run (many records in one entry), as a peer would send it."""
     rows = [(harness.key(name), as_stored_record(record, name)) for name in names]
     return pack_run(rows, 1, 0)[OP_HEADER_BYTES + len(rows[0][0]) :]
+
+
+def test_bulk_transfer_of_a_moving_partition_pauses_right_after_the_run_that_uses_the_margin(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness = OneNode(count=5, config=NodeConfig(disk_reserve_bytes=100_000)).connect()
+    node, partition = harness.node, harness.ring.partition_of_engine_key(harness.key())
+    moving = {"owners": (2, 3, 4), "next_owners": (1, 2, 3), "fallbacks": (5,)}
+    harness.learn(with_entry(node.ring.topology, partition, **moving))
+    monkeypatch.setattr(node.space.meter, "_free_space", lambda: 119_000)
+    node.space.on_probe_interval()
+    record = first_record(value(dot(2, 1), bytes(10_000)))
+    statuses = []
+    for name in names_of_one_partition(harness, 3):
+        node.replica_handler.begin()
+        run = run_of(harness, [name], record)
+        statuses.append(node.replica_handler.on_run(run, node.ring.epoch, 0))
+    assert statuses == [OK, UNWRITABLE, UNWRITABLE]
 
 
 def test_malformed_bulk_transfer_is_rejected_entirely() -> None:
