@@ -671,11 +671,12 @@ class RangeReads(Feature):
         sloppy = reads_substitutes(settings, query.sloppy, replicas)
         fallback_view = replicas.fallback_view
         standing = core.partitions.standing(partition)
-        if standing is Standing.UNUSABLE and sloppy and fallback_view is not None:
+        is_substitute = fallback_view is not None or core.partitions.writable[partition] >= 0
+        if standing is Standing.UNUSABLE and sloppy and is_substitute:
+            # As in a get, a fallback node reads its hints, and a future or former owner reads its
+            # replica. Both count toward the quorum only if too few owners respond.
             standing = core.partitions.standing(partition, ReplicaUse.HINTS)
-            # This node is a fallback node, so it reads the hints that it keeps for the owners. The
-            # hints count toward the quorum only if too few owners respond.
-            replicas = fallback_view
+            replicas = fallback_view or replicas
         generation = max(page.generation, core.partitions.current[partition])
         local_state = LocalState.UNUSABLE
         chunk = RangeChunk(page.start, page.end, {})

@@ -87,7 +87,7 @@ class ReplicaUse(Enum):
 
     OWNER_READ = auto()  # A client's read, which only an owner serves.
     COPY = auto()  # A backup's read, which any replica that takes part in anti-entropy serves.
-    HINTS = auto()  # A read of hints, which a node serves in any role.
+    HINTS = auto()  # A read of hints or by a substitute, which a node serves in any role.
 
 
 class Partition:

@@ -246,6 +246,24 @@ def test_fallback_nodes_answer_sloppy_ranges_from_hints_when_owners_are_down() -
     assert refused.code == QUORUM_NOT_MET
 
 
+@pytest.mark.parametrize("role", ["next_owners", "last_owners"])
+def test_future_or_former_owner_counts_its_own_replica_for_a_sloppy_range(role: str) -> None:
+    cluster = Cluster(5)
+    owners, (member, fallback) = cluster[1].owners_of(KEY), cluster[1].fallbacks_of(KEY)
+    partition = cluster[1].ring.partition_of_engine_key(cluster[1].key(KEY))
+    changes = {role: (*owners[1:], member), "fallbacks": (fallback,)}
+    topology = with_entry(cluster[1].node.ring.topology, partition, **changes)
+    for harness in cluster.nodes.values():
+        harness.learn(topology)
+    cluster.advance(1_000)
+    for name in names(3):
+        cluster[owners[0]].put(KEY, name, sort_key=name, w=3, durability=0)
+        cluster.settle()
+    for owner in owners:
+        cluster.stop(owner)
+    assert sort_keys(read(cluster, member, replace(query(r=2), sloppy=1))) == names(3)
+
+
 def test_page_ends_early_when_owners_time_out() -> None:
     cluster = Cluster()
     for name in names(ROWS_MAX + 1):
