@@ -6,6 +6,10 @@ all nodes are reachable. Each node therefore tells the members of its region for
 hints. It does so in its handshake, and with a ``HintNotice`` whenever that set of owners changes. A
 read that relies on such an owner asks the holder too (``protocol/requests/hint_read.py``).
 
+In a large cluster, announcements reach only a node's neighbors, which include the whole preference
+list of each of its partitions (``model/cluster/peer_selection.py``). Any node can coordinate a
+range read, so the read also asks each fallback node that is not a neighbor of its coordinator.
+
 The set grows as soon as a hint is stored. An owner leaves it only after a whole probe interval
 without hints, so that a read that began before the last delivery still sees the announcement.
 """
@@ -119,6 +123,20 @@ class HintHolders:
         return self.holders_for(
             partition, [one for one in owners if one == shared.me or shared.env.reaches(one)]
         )
+
+    def possible_holders_of(self, partition: int) -> list[int]:
+        """Like ``holders_of``, plus the reachable fallback nodes that send no announcements."""
+        shared, holders = self._shared, self.holders_of(partition)
+        if not shared.env.on_demand:
+            return holders
+        return holders + [
+            member
+            for member in shared.ring.fallbacks(partition)
+            if member in shared.env.on_demand
+            and member not in holders
+            and member not in shared.members.gone
+            and shared.env.reaches(member)
+        ]
 
     def _is_reachable(self, member: int) -> bool:
         """An announcement can arrive just before the data connection to its sender opens."""

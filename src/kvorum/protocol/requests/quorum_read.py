@@ -266,7 +266,9 @@ class QuorumRead(HintReader):
         self.local_state = local_state
         self.hint_read, self.asked_holders = None, 0
         holders = self.core.hint_holders
-        if not (holders.is_active and self._read_hints(holders.holders_of(self._partition))):
+        # A node outside the preference list may not receive the announcements of hints.
+        has_holders = holders.is_active or not self.replicas.my_bit
+        if not (has_holders and self._read_hints(holders.possible_holders_of(self._partition))):
             self._start_quorum()
 
     def _read_hints(self, holders: list[int]) -> bool:
