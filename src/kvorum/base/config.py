@@ -237,8 +237,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "hint_bytes_per_peer_max": (
             "Maximum size of the hints (writes held for later delivery) that this node accepts "
-            "for one unavailable node. Rebalancing can cause the limit to be exceeded, because "
-            "it may readdress stored hints to that node."
+            "for one unavailable node. When a partition moves, its stored hints go to the new "
+            "owners even if that exceeds this limit, because discarding them could lose writes. "
+            "The total never exceeds `hint_bytes_max`."
         ),
         "background_latency_limit_ms": (
             "Target for the 99th percentile of request latency. The node slows down background "

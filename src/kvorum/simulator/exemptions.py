@@ -230,6 +230,11 @@ class Exemption(Enum):
         "operate/availability.md#restarts-and-new-disks",
         "A node with an empty disk accepts writes only after",
     )
+    # The hints for one owner, after a partition has moved.
+    READDRESSED_HINTS = Limit(
+        "reference/settings.md#replication-and-repair",
+        "its stored hints go to the new owners even if that exceeds this limit",
+    )
 
     # Consumers.
 
@@ -274,12 +279,6 @@ class Exemption(Enum):
         "an engine without page checksums can hide a row",
         "limitations.md#after-several-faults-at-once",
         "some damage is found late",
-    )
-    # The hints for one owner, after a partition has moved.
-    READDRESSED_HINTS = KnownFault(
-        "hints exceed their limit after a partition has moved",
-        "limitations.md#known-faults",
-        "Hints for one node can exceed `hint_bytes_per_peer_max` after a partition has moved",
     )
     # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted,
     # or may have overlapped the creation of an index.
