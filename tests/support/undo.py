@@ -57,9 +57,11 @@ class Incident:
     def run(self, *options: str) -> CommandResult:
         """Run an undo. While it waits for the newest writes, the service runs."""
         wait = command.wait_for_log
-        with patch.object(
-            command, "wait_for_log", lambda folder, now, _: wait(folder, now, self.service.step)
-        ):
+
+        def wait_with_service(folder, logged_until, now, pause):
+            return wait(folder, logged_until, now, pause and self.service.step)
+
+        with patch.object(command, "wait_for_log", wait_with_service):
             return kvorum(*self.words(*options))
 
     def history(self, *options: str) -> list[dict[str, Any]]:

@@ -274,6 +274,26 @@ class Timeline:
             file -= 1
         return file
 
+    def logged_until(self, start: RestorePoint, table_id: bytes) -> datetime:
+        """Return the time up to which the log has every write to a table that followed a point.
+
+        A restorable point proves that the log is complete since its base began. A gap therefore
+        lacks no write if a later point can be restored from a base that began before the gap.
+        """
+        file, number, last = start.file, start.number, None
+        for span in self.spans:
+            verdict, base = span.verdict, span.verdict.base
+            # Files are compared too, because a service that cannot resume numbers its points anew.
+            if (
+                base is not None
+                and base.first_file <= file
+                and base.start <= number
+                and (span.last_file, span.last_point) > (file, number)
+                and (verdict.cause is None or table_id in verdict.complete_tables)
+            ):
+                file, number, last = span.last_file, span.last_point, span
+        return start.began if last is None else time_of(self._find(last, last.end_us)[1].began_us)
+
     def check_end(self) -> None:
         """Raise ``BackupDamaged`` if damage hides the most recent points."""
         try:

@@ -1,6 +1,7 @@
 """Searches the log after the period of an undo for writes that the live keys no longer show.
 
-For example, a key that was written and deleted again looks as if the period had deleted it.
+For example, a key that was written and deleted again looks as if the period had deleted it. The
+search proves nothing about a time for which the log lacks writes, so ``wait_for_log`` reports that.
 """
 
 from collections.abc import Callable
@@ -8,7 +9,6 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from kvorum.backup.continuous.log_file import Batch
-from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.scratch import Scratch
 from kvorum.backup.stores.location import BackupPath
@@ -17,7 +17,7 @@ from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.merge import has_seen_write
 from kvorum.model.records.record import Value, split_values
 
-# A service whose log ends this long ago is not waited for.
+# A log that has lacked writes for this long is not waited for.
 SERVICE_TIMEOUT: Final = timedelta(seconds=20)
 SCHEMA: Final = "CREATE TABLE watched (key PRIMARY KEY, record, is_written)"
 
@@ -49,6 +49,10 @@ class LaterWrites:
     def has_write(self, key: bytes) -> bool:
         return any(self._scratch.read("SELECT 1 FROM watched WHERE key = ? AND is_written", key))
 
+    def logged_until(self, timeline: Timeline, end: RestorePoint) -> datetime:
+        """Return the time up to which the log has all writes to the watched keys after a point."""
+        return min(timeline.logged_until(end, table_id) for table_id in self._tables)
+
     def search(self, timeline: Timeline, end: RestorePoint) -> None:
         """Search the log after a point, or after the previous search. Raises ``BackupDamaged``."""
         is_later = self._next_file > 0
@@ -73,16 +77,23 @@ class LaterWrites:
 
 
 def wait_for_log(
-    location: BackupPath, now: Callable[[], datetime], pause: Callable[[], None]
+    location: BackupPath,
+    logged_until: Callable[[Timeline], datetime],
+    now: Callable[[], datetime],
+    pause: Callable[[], None] | None,
 ) -> tuple[Timeline, datetime | None]:
-    """Wait until the log has reached the present. If it does not, also return where it ends."""
+    """Wait until the log has all writes up to the present, unless ``pause`` is None.
+
+    If the log has stopped or has a gap, also return the time from which it may lack writes.
+    """
     wanted = now()
     while True:
         timeline = Timeline(location)
-        last = timeline.spans[-1]
-        reached = time_of(timeline.files.header(last.last_file).points[-1].began_us)
+        reached = logged_until(timeline)
         if reached >= wanted:
             return timeline, None
         if now() - reached > SERVICE_TIMEOUT:
             return timeline, reached
+        if pause is None:
+            return timeline, None
         pause()

@@ -9,7 +9,7 @@ from tempfile import TemporaryFile, gettempdir
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.backup.continuous.node_requests import request_save
-from kvorum.backup.continuous.timeline import RestorePoint, Timeline
+from kvorum.backup.continuous.timeline import RestorePoint
 from kvorum.backup.formats.data_file import BackupDamaged
 from kvorum.backup.repository import now_in_utc
 from kvorum.backup.stores.files import describe_error
@@ -233,21 +233,24 @@ def _search_log(
         return
     problem = ""
     try:
-        if waiting is None:
-            timeline = Timeline(location)
-        else:
-            timeline, reached = wait_for_log(location, now_in_utc, partial(_pause, waiting))
-            if reached is not None:
-                problem = f"the backup ends at {local_text(reached)}"
+        pause = None if waiting is None else partial(_pause, waiting)
+        logged_until = partial(later.logged_until, end=end)
+        timeline, reached = wait_for_log(location, logged_until, now_in_utc, pause)
+        if reached is not None:
+            problem = f"the backup ends or has a gap at {local_text(reached)}"
         out.progress("reading the log after the period")
         later.search(timeline, end)
     except BackupDamaged as error:
         problem = str(error)
-    risk = "A key that was written and deleted after that may not be recognized as a conflict"
+    risk = (
+        "A key that was changed and then changed back after that may not be recognized as a "
+        "conflict"
+    )
     if problem and is_strict:
         raise CommandFailed(
-            f"nothing was reverted: {problem}. {risk}. Check that the backup service is running, "
-            "or pass --skip-conflicts, which skips only the conflicts that can be recognized"
+            f"nothing was reverted: {problem}. {risk}. If the backup service is stopped, start it. "
+            "To accept the risk, pass --skip-conflicts, which skips only the conflicts that can be "
+            "recognized"
         )
     if problem:
         out.note(f"{problem}. {risk}")

@@ -399,7 +399,10 @@ def test_interrupted_undos_under_faults_revert_each_key_once(
     monkeypatch.setattr(reverter, "BATCH_KEYS", 8)
     on_writes(fail_in_flight, times=4)
     for _ in range(5):
-        if (result := incident.run("-t", "t", "--yes")).code == 0:
+        result = incident.run("-t", "t", "--yes")
+        if "gap" in result.err:  # Two nodes have crashed within seconds.
+            result = incident.run("-t", "t", "--yes", "--skip-conflicts")
+        if result.code == 0:
             break
         cluster.start("abc", at_once=True)
     assert result.code == 0, result.err
