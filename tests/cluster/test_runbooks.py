@@ -152,12 +152,13 @@ def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Pat
             assert upgraded_nodes(site) == set()
             paused = StreamConsumer(streams, arn)
             paused.read_until(ids)
-            for machine in range(3):
+            # The service is upgraded at the latest safe moment, so that both meet mixed nodes.
+            for machine, by_hand in enumerate([{}, {2: upgrade_backup}, {}]):
                 written = len(ids)
-                site.follow(UPGRADE, "Upgrade each node", machines=[machine])
+                site.follow(UPGRADE, "Upgrade each node", machines=[machine], by_hand=by_hand)
                 assert len(ids) > written
             StreamConsumer(streams, arn).read_until(ids)  # Another consumer overtakes it.
-            site.follow(UPGRADE, "Finish", by_hand={2: upgrade_backup})
+            site.follow(UPGRADE, "Finish")
             assert upgraded_nodes(site) == set("abc")
             paused.read_until(ids)
             stop_backup()
