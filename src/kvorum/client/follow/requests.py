@@ -95,8 +95,11 @@ def checked_name(name: str) -> str:
     return name
 
 
-def make_open_request(table: str, name: str, create: bool) -> ControlRequest[ConsumerAnswer]:
-    return _slow(ConsumerOpen(0, b"", checked_name(name), create), table_name(table))
+def make_open_request(
+    table: str, name: str, create: bool, skips_existing: bool = False
+) -> ControlRequest[ConsumerAnswer]:
+    query = ConsumerOpen(0, b"", checked_name(name), create, skips_existing)
+    return _slow(query, table_name(table))
 
 
 def make_drop_request(table: str, name: str) -> ControlRequest[ConsumerAnswer]:

@@ -319,7 +319,8 @@ class Worker(Generic[V]):
         answer: ConsumerAnswer
         self._may_be_dropped = False
         try:
-            answer = self._run(requests.make_open_request(self.table, self.name, create))
+            request = requests.make_open_request(self.table, self.name, create, self._skip_existing)
+            answer = self._run(request)
         except QuorumNotMet:
             if self._needs_voters:
                 raise

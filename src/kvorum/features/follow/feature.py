@@ -5,6 +5,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from kvorum.base.durations import LONG_POLL, QUERY_TIMEOUT
 from kvorum.base.overrides import override
 from kvorum.errors import (
@@ -18,6 +20,7 @@ from kvorum.errors import (
 from kvorum.features.follow.backlog import COMPONENT, Backlog
 from kvorum.features.follow.catalog import Catalog
 from kvorum.features.follow.receipt_losses import FootprintCheck, decode_footprint, report_disk
+from kvorum.features.follow.replication_wait import ReplicationWait
 from kvorum.features.follow.survey import Surveys
 from kvorum.features.follow.waiting import WaitingSurvey
 from kvorum.features.table_activity import suits_consumers
@@ -48,6 +51,8 @@ from kvorum.wire.messages.consumers import (
     ConsumerOpen,
     LocalCandidates,
     LocalCandidatesQuery,
+    ReplicationDone,
+    ReplicationQuery,
 )
 from kvorum.wire.messages.listing import Standing
 
@@ -61,6 +66,7 @@ class Consumers(Feature):
         self._core = core
         self.catalog = Catalog(core, core.tables, core.peer_clocks)
         self._surveys = Surveys(core, self._serve)
+        self._replication = ReplicationWait(core)
         # The backlog of each consumer, by the name of its table of receipts.
         self._backlogs: dict[str, Backlog] = {}
         self.requests = OpenRequests(core, COMPONENT)  # The requests that are waiting for surveys.
@@ -80,7 +86,12 @@ class Consumers(Feature):
 
     @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        return {LocalCandidatesQuery: self._serve, LocalCandidates: self._core.queries.on_response}
+        return {
+            LocalCandidatesQuery: self._serve,
+            LocalCandidates: self._core.queries.on_response,
+            ReplicationQuery: self._replication.on_query,
+            ReplicationDone: self._core.queries.on_response,
+        }
 
     # Events.
 
@@ -162,13 +173,17 @@ class Consumers(Feature):
         respond = partial(self._describe, request.request, [consumer])
         if self.catalog.receipts_of(consumer) is not None:
             client.send(encode(respond()))
+        elif request.create and request.awaits_replication:
+            begin_request(client)
+            remaining = replace(request, awaits_replication=False)
+            self._replication.wait_for_region(partial(self._open_late, client, remaining))
         elif request.create:
             self.catalog.create(client, request.request, consumer, respond)
         else:
             client.send(encode(self._describe(request.request, [])))
 
     def _open_late(self, client: ClientChannel, request: ConsumerOpen) -> None:
-        """Handle a request that had to wait until this node had synced its tables."""
+        """Handle a request that had to wait for the sync of this node's tables, or for writes."""
         end_request(client)
         if client.closed:
             return

@@ -42,6 +42,8 @@ class ConsumerOpen(ChangeRequest, tag=190):
     table_id: bytes
     name: str
     create: bool
+    # Before a creation, wait until earlier writes have reached all owners (``ReplicationQuery``).
+    awaits_replication: bool = False
 
     is_audited = False
     is_repeatable = True
@@ -158,3 +160,18 @@ class LocalCandidates(Message, tag=197):
     expires_in: int = -1  # Unused, but keeps the positions of later fields.
     disk: DiskReport | None = None
     has_receipts: bool = False  # As in ``CandidatesAnswer``.
+
+
+class ReplicationQuery(Message, tag=198):
+    """Member to member: waits for the receiver's writes (``features/follow/replication_wait.py``).
+
+    The response is ``ReplicationDone``.
+    """
+
+    request: int
+
+
+class ReplicationDone(Message, tag=199):
+    """The response to ``ReplicationQuery``: the responsive owners have the sender's writes."""
+
+    request: int

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 import kvorum
 from kvorum import JSON, TEXT, BadRequest, Client, QuorumNotMet, UnknownTable
 from kvorum.client.follow.worker import Worker
+from kvorum.client.ops.requests import make_put
 from kvorum.features.follow.feature import Consumers
 from kvorum.testing import Cluster
 
@@ -385,3 +386,43 @@ def test_skip_existing_skips_the_writes_of_a_node_whose_clock_is_ahead(
     with table.follow("copy", skip_existing=True, timeout_seconds=0.1) as changes:
         table.set_many({f"k{number}": "new" for number in range(10)})
         assert sorted(change.key for change in changes) == [f"k{number}" for number in range(10)]
+
+
+@pytest.mark.parametrize(("coordinator", "late_owner"), [(1, 2), (2, 3), (3, 1)])
+def test_skip_existing_skips_acknowledged_writes_that_an_owner_receives_late(
+    cluster: Cluster, client: Client, coordinator: int, late_owner: int
+) -> None:
+    table = client.table("items", values=TEXT)
+    table.set_many({f"connect{number}": "old" for number in range(20)})
+    cluster._world.network.path(coordinator, late_owner).distance = 100_000
+    for name in "abc":  # The nodes take turns in creating the consumers.
+        for number in range(10):
+            put = make_put("items", f"{name}{number}", b"old")
+            put.target = coordinator
+            client.runtime.run(put)
+        with table.follow(name, skip_existing=True, timeout_seconds=0) as changes:
+            table.set("k", "new")
+            cluster.sleep(0.5)
+            assert [change.key for change in changes] == ["k"]
+
+
+def test_skip_existing_skips_committed_writes_that_followers_have_not_applied(
+    cluster: Cluster,
+) -> None:
+    client = cluster.client()
+    for run in range(12):
+        client.create_table(f"t{run}", resolution="atomic")
+        table = client.table(f"t{run}", values=TEXT)
+        table.set_many({f"k{number}": "x" for number in range(8)})
+        with table.follow("c", skip_existing=True, timeout_seconds=0.1) as changes:
+            assert list(changes) == []
+
+
+@pytest.mark.parametrize("fault", [Cluster.pause, Cluster.kill])
+def test_skip_existing_starts_while_a_node_is_unavailable(
+    cluster: Cluster, client: Client, fault: Any
+) -> None:
+    table = client.table("items", values=TEXT)
+    table.set_many({f"k{number}": "old" for number in range(20)}, w=3)
+    fault(cluster, "c", at_once=True)
+    assert drain(table, skip_existing=True) == {}
