@@ -83,8 +83,17 @@ def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 
 
 def context_of_dots(engine_key: bytes, seen: DotSet, clock: int) -> bytes:
     """Return the causal context that covers a set of dots."""
+    return _context_of(key_digest(engine_key), seen, clock)
+
+
+def with_dots(context: bytes, seen: DotSet) -> bytes:
+    """Return a context of the same key as a valid ``context``, which covers only ``seen``."""
+    _, _, _, _, _, digest, clock = _unpack_head(context, 0)
+    return _context_of(digest, seen, clock)
+
+
+def _context_of(digest: bytes, seen: DotSet, clock: int) -> bytes:
     entry_count, run_count, encoded = seen.encode()
-    digest = key_digest(engine_key)
     body = _pack_head(FORMAT, 0, entry_count, run_count, 0, digest, clock) + encoded
     return body + _pack_checksum(crc32(body))
 

@@ -13,6 +13,9 @@ A client sends a *change*, which has one value for each element. The values are 
 record, but with zeros for the dot, the timestamps and the put id. A tombstone removes the element
 with that name. The expiry field of a change's first value has option bits.
 
+A change of a map is *conditional* if it has a context. That context covers exactly the values that
+the change's fields had when they were read, so writes of other fields do not cause a conflict.
+
 A set or map has one lifetime, which ends at the latest expiry among its values. Every change stores
 that time in all values, so that no removal, not even a concurrent one, can take it away. The values
 keep their dots, because a value under a new dot would survive a concurrent removal. ``merge``
@@ -211,6 +214,13 @@ def apply_element_change(
     position = bisect(values, dot)
     values[position:position] = new
     return assemble(0, *seen.encode(), values), last
+
+
+def dots_of_fields(record: bytes, change: bytes, wall: int) -> DotSet:
+    """Return the dots of the values in a map that a valid change would replace or remove."""
+    names = decode_change(change, MAP)
+    values = _visible_values(record, wall)
+    return DotSet.of([value[:DOT_BYTES] for value in values if name_of(value, MAP) in names])
 
 
 def has_expired_elements(record: bytes, wall: int) -> bool:

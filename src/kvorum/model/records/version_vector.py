@@ -175,6 +175,18 @@ class DotSet:
             offset += RUN_BYTES
         return seen
 
+    @staticmethod
+    def of(dots: list[bytes]) -> "DotSet":
+        """Return the set of these dots. For many dots, this is much faster than ``add``."""
+        runs: dict[bytes, list[tuple[int, int]]] = {}
+        for dot in dots:
+            counter = counter_of(dot)
+            runs.setdefault(dot[:ACTOR_BYTES], []).append((counter, counter))
+        seen = DotSet()
+        for actor, single in runs.items():
+            seen._join(actor, single)
+        return seen
+
     def encode(self) -> tuple[int, int, bytes]:
         """Return the number of version vector entries, the number of ranges, and
         the encoded set.

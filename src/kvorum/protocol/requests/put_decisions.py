@@ -14,6 +14,7 @@ from kvorum.wire.put_deadlines import DRIFT_MAX_US, lifetime_of
 
 SIBLINGS_TABLE: Final = Resolution.SIBLINGS
 LWW_TABLE: Final = Resolution.LWW
+MAP: Final = Resolution.MAP
 COUNTER: Final = Resolution.COUNTER
 
 
@@ -24,6 +25,8 @@ def is_expired(put: PutRequest, age: int) -> bool:
 
 def is_conditional(put: PutRequest, resolution: Resolution) -> bool:
     """Return whether a put must be refused if its key has changed since its context."""
+    if put.is_change:
+        return put.context_length != 0 and resolution is MAP
     return (
         put.flags & READ_FIRST != 0
         and put.context_length != 0

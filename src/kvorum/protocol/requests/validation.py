@@ -17,7 +17,7 @@ from kvorum.model.records.causal_context import (
     context_dots,
 )
 from kvorum.model.records.crdt_counter import amount_of
-from kvorum.model.records.crdt_set_map import decode_change
+from kvorum.model.records.crdt_set_map import decode_change, dots_of_fields
 from kvorum.model.records.record import (
     LWW,
     RecordInvalid,
@@ -142,6 +142,15 @@ def is_outdated(put: PutRequest, key: bytes, record: bytes) -> bool:
     if not record or highest_clock(record) <= context_clock(put.context):
         return False
     return Value(split_values(record)[0]).put_id != put.put_id
+
+
+def has_changed_fields(put: PutRequest, key: bytes, record: bytes, wall: int) -> bool:
+    """Return whether a field of a conditional change was written or removed since it was read.
+
+    Raises ``NotWritten`` if the context is invalid.
+    """
+    check_put_context(put, key)
+    return dots_of_fields(record, put.value, wall).runs != context_dots(put.context).runs
 
 
 def has_later_write(put: PutRequest, record: bytes, sent_at: int) -> bool:

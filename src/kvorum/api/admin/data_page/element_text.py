@@ -15,12 +15,16 @@ from kvorum.client.arguments import JSON, Codec
 from kvorum.client.results import Found, live_versions, oldest_first
 from kvorum.errors import BadRequest
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.causal_context import with_dots
 from kvorum.model.records.crdt_set_map import (
+    decode_change,
     encode_element_removal,
     encode_element_write,
+    pack_field,
     unpack_field,
 )
 from kvorum.model.records.element_json import canonical_json, json_of
+from kvorum.model.records.version_vector import DotSet
 
 Contents = dict[str, Raw] | list[Raw] | int  # A map, a set or a counter.
 
@@ -88,6 +92,17 @@ def conflicting_fields(found: Found[bytes], before: bytes, after: bytes) -> list
         if old.get(name) != new.get(name)
         and current.get(name) not in (old.get(name), new.get(name))
     ]
+
+
+def condition_of(found: Found[bytes], change: bytes) -> bytes:
+    """Return the context with which a change of a map needs its fields to be as in ``found``."""
+    names = decode_change(change, Resolution.MAP)
+    dots = [
+        version.dot
+        for version in live_versions(found)
+        if pack_field(unpack_field(version.data)[0], b"") in names
+    ]
+    return with_dots(found.context, DotSet.of(dots))
 
 
 def is_empty(text: bytes, resolution: Resolution) -> bool:

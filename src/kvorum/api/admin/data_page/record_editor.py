@@ -4,7 +4,8 @@ An edit changes only what the operator has changed. The page therefore gets exac
 send back, and exchanges sets, maps and counters as text, which JavaScript cannot round.
 """
 
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -30,7 +31,7 @@ from kvorum.client.arguments import (
     put_ttl,
     table_name,
 )
-from kvorum.client.ops.requests import make_change, make_put
+from kvorum.client.ops.requests import Put, make_change, make_put
 from kvorum.client.results import live_versions, oldest_first
 from kvorum.errors import BadContext, BadRequest, Conflict
 from kvorum.model.quorum import Resolution
@@ -40,6 +41,10 @@ from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 if TYPE_CHECKING:
     from kvorum.api.admin.handlers import Api
+    from kvorum.client.async_client import AsyncClient
+
+# How often the edit of a map is checked and sent, if its fields are written between the two steps.
+CHANGE_ATTEMPTS: Final = 3
 
 
 class EditableValue(msgspec.Struct, forbid_unknown_fields=True):
@@ -125,6 +130,19 @@ async def change_elements(api: "Api", request: Request) -> HttpResponse:
     """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
     body: ChangeWish = request.body
     client = await api.cluster.client(request.credentials)
+    for _ in range(CHANGE_ATTEMPTS - 1):
+        put = await _checked_change(api, client, body)
+        # The next check tells whether a field has another value, or was only written again.
+        with suppress(Conflict):
+            stored = await client.runtime.run(put)
+            break
+    else:
+        stored = await client.runtime.run(await _checked_change(api, client, body))
+    return json_response(stored_document(body.key, stored, client.topology))
+
+
+async def _checked_change(api: "Api", client: "AsyncClient", body: ChangeWish) -> Put[Any]:
+    """Read the record, and return the put that applies an edit to it. Raises ``Conflict``."""
     key = decoded(body.key, body.encoding, "key")
     sort_key = decoded(body.sort_key, body.encoding, "sort_key")
     sloppy = api.sloppy_for(body.table)
@@ -144,7 +162,9 @@ async def change_elements(api: "Api", request: Request) -> HttpResponse:
             f"the {resolution.name.lower()} has been deleted or has expired in the meantime; "
             "open it again"
         )
+    condition = b""
     if body.if_unchanged and resolution is Resolution.MAP:
+        condition = element_text.condition_of(found, change)
         fields = element_text.conflicting_fields(found, _text(body.before), _text(body.after))
         if fields:
             raise Conflict(f"another client has changed the field {fields[0]!r} in the meantime")
@@ -152,8 +172,9 @@ async def change_elements(api: "Api", request: Request) -> HttpResponse:
     ends = [version.expiry for version in live_versions(found)]
     ttl = ABSOLUTE_EXPIRY + max(ends) if ends and all(ends) else 0
     options = PutOptions(ttl=ttl, content_type=resolution.name.lower().encode())
-    stored = await client.runtime.run(make_change(body.table, key, sort_key, change, options))
-    return json_response(stored_document(body.key, stored, client.topology))
+    put = make_change(body.table, key, sort_key, change, options)
+    put.context = condition
+    return put
 
 
 def _text(contents: object) -> bytes:
