@@ -137,6 +137,20 @@ def test_consumer_that_has_read_everything_outlasts_the_retention(table: Streame
     assert list(read(table, iterator)) == [2]
 
 
+@pytest.mark.parametrize("kind", ["AT_SEQUENCE_NUMBER", "AFTER_SEQUENCE_NUMBER"])
+def test_consumer_of_an_idle_shard_continues_at_the_trim_horizon_once_its_number_is_trimmed(
+    table: StreamedTable, kind: str
+) -> None:
+    """AWS documents this error for "a sequence number older than the trim point"."""
+    for key in range(3):
+        table.put(key)
+        number = read(table, table.iterators()[0])[key]
+    table.expire_logs()
+    table.put(3)
+    assert TRIMMED in refused(lambda: table.iterator(table.shards[0], kind, SequenceNumber=number))
+    assert list(read(table, table.iterators()[0])) == [3]
+
+
 @pytest.mark.parametrize("is_missed", [False, True])
 @pytest.mark.parametrize("is_polling", [False, True])
 def test_trimmed_pages_matter_only_if_the_consumer_has_missed_their_records(
