@@ -21,6 +21,7 @@ from kvorum.backup.formats.manifest import read_manifest
 from kvorum.backup.repository import Backup, check_backup
 from kvorum.backup.stores.files import UnlessFull, describe_error
 from kvorum.backup.stores.location import BackupPath, store_of
+from kvorum.backup.stores.store import BucketUnavailable
 from kvorum.model.merkle import LEAVES
 
 REPAIR_REQUEST: Final = "kvorum-backup.damaged"
@@ -62,7 +63,8 @@ def damaged_leaves(backup: Backup, snapshots: Iterable[LeafSnapshot]) -> Iterato
         try:
             problems = check_backup(backup, snapshots=[snapshot]).problems
         except OSError as error:
-            if error.errno != errno.EIO:
+            # An outage of a bucket has this number too, but says nothing about the data.
+            if error.errno != errno.EIO or isinstance(error, BucketUnavailable):
                 raise
             problems = [describe_error(error, backup.path.with_name(backup.files[snapshot.file]))]
         if problems:

@@ -1,5 +1,6 @@
 """Buckets that fail, lack features or deny access, and processes that lose their leases."""
 
+import random
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -7,10 +8,13 @@ from contextlib import closing, suppress
 
 import pytest
 
+from kvorum.backup.damage import damaged_leaves
+from kvorum.backup.repository import Backup, backups_in
 from kvorum.backup.service_claim import ServiceClaim
 from kvorum.backup.stores import bucket_client, leases
 from kvorum.backup.stores.files import LEASES
 from kvorum.backup.stores.location import store_of
+from kvorum.backup.stores.store import BucketUnavailable
 from kvorum.cli.backup.location import open_location
 from kvorum.errors import InUse
 from tests.support.s3_server import SECRET, error_response
@@ -178,3 +182,19 @@ def test_outage_while_a_service_starts_is_not_reported_as_invalid_input(
     monkeypatch.setattr("signal.signal", lambda number, handler: None)
     s3.fault = lambda request: error_response(503, "SlowDown") if request.method == "PUT" else None
     assert terminal.run("backup", bucket, option) == 1
+
+
+def test_outage_during_a_verification_is_not_mistaken_for_damage(
+    s3, bucket, cluster, terminal, monkeypatch
+):
+    monkeypatch.setattr(bucket_client, "RETRY_SECONDS", 0)
+    # The value is too large to be downloaded together with the file's header.
+    cluster.client().table("default").set("key", random.Random(1).randbytes(500_000))
+    assert terminal.run("backup", bucket) == 0
+    with closing(Backup(backups_in(open_location(bucket))[-1])) as backup:
+        failure = error_response(503, "SlowDown")
+        s3.fault = lambda request: failure if request.path.endswith(".data") else None
+        with pytest.raises(BucketUnavailable):
+            list(damaged_leaves(backup, backup.contents))
+        s3.fault = None
+        assert not list(damaged_leaves(backup, backup.contents))
