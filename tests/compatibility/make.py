@@ -86,7 +86,8 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
             plain.put(locations[-1][1], b"book", sort_key=sort_key)
     expected = []
     for table, key, sort_key in locations:
-        result = client.table(table).get(key, sort_key=sort_key)
+        # While a key's only owner is down, only a sloppy read returns the hinted writes.
+        result = client.table(table).get(key, sort_key=sort_key, sloppy=True)
         expired = b" brief " in key
         expected.append(
             {
