@@ -13,7 +13,7 @@ import kvorum
 from kvorum.cli.cluster.certificates import make_file
 from kvorum.client.net.credentials import format_connection_url, read_ca, read_users_key
 from kvorum.model.users import key_of
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support import command_line
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.simulated_users import login_of
@@ -103,7 +103,7 @@ def roll_back(operator: Operator, source: Path, salted: Login) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", SUPPORTED, ids=lambda path: path.name)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda path: path.name)
 def test_keys_stay_valid_during_a_rolling_upgrade_and_get_salts_after_it(
     release: Path,
     source_of: Callable[[Path], Path],

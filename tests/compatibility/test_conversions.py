@@ -12,7 +12,7 @@ from threading import Event
 import pytest
 
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from tests.compatibility.release_order import SUPPORTED, release_named
+from tests.compatibility.release_order import EARLIER_SUPPORTED, release_named
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.old_stores import identity_of
@@ -126,7 +126,7 @@ def test_cluster_from_before_the_table_layout_is_converted_without_losing_a_reco
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("layout", ["ring", "table"])
-@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_lmdb_cluster_is_upgraded_and_rolled_back_under_load_without_a_failed_request(
     release, layout, cluster, source_of
 ):

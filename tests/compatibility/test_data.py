@@ -15,6 +15,7 @@ from kvorum.server.disk.datadir import open_data
 from kvorum.storage.summary import RecordChange
 from tests.compatibility.make import SETTINGS, extract, shown
 from tests.compatibility.release_order import FIRST_WITH_SUMMARY, is_at_least
+from tests.support.old_stores import identity_of
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -31,8 +32,9 @@ def upgraded(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         member["port"] = port
     file.write_text(json.dumps(document))
     config.write_text(SETTINGS)
+    engine = identity_of(folder / "a").engine
     with RunningCluster(
-        decode_topology(file.read_bytes()), folder, "lmdb", ["--config", str(config)]
+        decode_topology(file.read_bytes()), folder, engine, ["--config", str(config)]
     ) as cluster:
         cluster.start()
         cluster.wait_until_ready(whole=True)
@@ -50,7 +52,8 @@ def test_killed_store_recovers_its_merkle_leaves_from_the_summary_of_a_release(
 ) -> None:
     extract(release / "data.tar.xz", tmp_path)
     topology = decode_topology((tmp_path / "topology.json").read_bytes())
-    opened = open_data(topology, topology.members[1], tmp_path / "b", "lmdb", NodeConfig())
+    data = tmp_path / "b"
+    opened = open_data(topology, topology.members[1], data, identity_of(data).engine, NodeConfig())
     try:
         summary, records, start = opened.store.summary, [], SPACE_RECORDS
         while rows := opened.store.scan(start, SPACE_HINTS, 1000):

@@ -8,7 +8,7 @@ import pytest
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
 from tests.compatibility.old_writer import write_keys
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.table_options import table_at
@@ -18,7 +18,7 @@ NAMES = ("default", "carts", "cache")
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_durability_is_raised_once_after_the_last_node(release, source_of, tmp_path):
     port = free_port_range(2)
     members = (Member(1, "a", "127.0.0.1", port), Member(2, "b", "127.0.0.1", port + 1))

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import Member, decode_topology
-from kvorum.model.keyspace import SPACE_BY_TABLE, SPACE_RECORDS
+from kvorum.model.keyspace import BEYOND_BY_TABLE, SPACE_BY_TABLE, SPACE_RECORDS
 from kvorum.server.disk.datadir import open_data
 from kvorum.server.disk.engine_migration import migrate
 from kvorum.server.disk.filesystem import DiskFolder
@@ -40,8 +40,9 @@ def stored_rows(data):
             for key, stored in ((engine_key_of(place), stored) for place, stored in chunk):
                 if not buffer.overrides(key):
                     rows[key] = strip_checksum(key, stored)
-        others = buffer.scan(FIRST_KEY, SPACE_BY_TABLE, 1 << 30, most_bytes=1 << 40)
-    return rows | dict(others)
+        for start, end in ((FIRST_KEY, SPACE_BY_TABLE), (BEYOND_BY_TABLE, END)):
+            rows.update(buffer.scan(start, end, 1 << 30, most_bytes=1 << 40))
+    return rows
 
 
 @pytest.fixture(scope="module")

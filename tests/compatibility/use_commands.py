@@ -68,6 +68,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster) -> None:
     use_bulk_deletes(shell, nodes, ask)
     use_test_commands(shell)
     use_balancer_and_compare_options(shell)
+    use_sloppy_reads(shell, nodes, ask)
+    use_move_and_region_options(shell, nodes)
     start_nodes(shell, cluster)
 
 
@@ -602,6 +604,43 @@ def use_balancer_and_compare_options(shell: CommandLine) -> None:
         ("dynamodb", "compare", "orders", *source, *target, "--target-table", "copy", *limits),
         ("dynamodb", "check", "--fail-on-unproved"),
         *(("trigger", "ship", "--on-failure", action) for action in ("dead-letter", "wait")),
+    ):
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_sloppy_reads(shell: CommandLine, nodes: str, ask: Any) -> None:
+    for command, table, option in (
+        ("create", "cache", "--sloppy-reads"),
+        ("create", "exact", "--strict-reads"),
+        ("set", "cache", "--strict-reads"),
+        ("set", "exact", "--sloppy-reads"),
+    ):
+        ask("table", command, table, option)
+        assert ask("table", "show", table)["sloppy_reads"] == (option == "--sloppy-reads")
+    ask("put", "pump", "forty", "--sort-key", "4", "-t", "cache")
+    for option in ("--sloppy", "--strict"):
+        assert "forty" in shell.run("range", "pump", "-t", "cache", option, "-N", nodes).stdout
+
+
+def use_move_and_region_options(shell: CommandLine, nodes: str) -> None:
+    """Parse the options that need other services, a further region or an incomplete backup."""
+    source = ("--source", "http://127.0.0.1:8000", "--source-profile", "old")
+    target = ("--target", "http://127.0.0.1:8001", "--target-profile", "new")
+    both = ("orders", *source, *target, "--share", "50", "--json")
+    move, compare = ("dynamodb", "move", *both), ("dynamodb", "compare", *both)
+    streams = ("--source-streams", source[1], "--target-streams", target[1])
+    for words in (
+        (*move, *streams, "--machine-credentials", "source", "--dry-run"),
+        (*move, "--cut-over", "--watch", "60", "--without-backup", "--overwrite", "--from-start"),
+        (*compare, "--machine-credentials", "target", "--repair", "--incomplete"),
+        (*compare, "--allow-same-id"),
+        ("import", "rows", "--incomplete"),
+        ("backup", "verify", "backup", "--incomplete"),
+        ("restore", "backup", "--keep-keys"),
+        ("undo", "backup", "--skip-conflicts"),
+        ("region", "remove", "us", "--also-lost", "ap", "--undo", "--no-wait"),
+        ("region", "split", "us", "--incomplete", "--yes", "--nodes", nodes, "-N", nodes, "--json"),
     ):
         result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)

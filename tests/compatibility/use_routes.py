@@ -21,7 +21,7 @@ WRITE = {"w": "2", "durability": "one", "sloppy": "true", "timeout_ms": "60000"}
 READ = {"r": "2", "sloppy": "true", "timeout_ms": "60000"}
 TABLE = {
     "r": 2, "w": 2, "durability": "quorum", "sloppy": True, "ttl_seconds": 0, "max_siblings": 10,
-    "max_record_bytes": 100_000,
+    "max_record_bytes": 100_000, "sloppy_reads": False,
 }  # fmt: skip
 
 
@@ -101,7 +101,8 @@ def use_data_port(api: Api) -> None:
     use_elements(api)
     use_seats(api)
     use_known_writes(api)
-    resumed = {"wait": "0", "lastEventId": ""}
+    use_bounded_sums(api)
+    resumed = {"wait": "0", "lastEventId": "", "on_gap": "anew"}
     api.ask("GET /tables/{table}/changes", place={"table": "http-atomic"}, query=resumed)
 
     for number in range(3):
@@ -291,10 +292,20 @@ def use_known_writes(api: Api) -> None:
         api.ask(f"PATCH {path}", 204, place=place, query={"ttl_seconds": "60"}, headers=unchanged)
 
 
+def use_bounded_sums(api: Api) -> None:
+    place = {"table": "http-atomic", "key": "stock", "sort_key": "x"}
+    for path in (KEY, SORTED_KEY):
+        for status in (200, 412):
+            api.ask(
+                f"POST {path}", status, place=place, body={"add": 5, "at_least": 0, "at_most": 9}
+            )
+
+
 def use_element_editor(api: Api) -> None:
     """Add an element to the set that ``use_elements`` has created, as the admin page does."""
     place = {"table": "http-set", "key": "bob", "sort_key": "x", "encoding": "text"}
-    changed = api.ask("POST /api/elements", body={**place, "before": [], "after": ["vip"]})
+    change = {"before": [], "after": ["vip"], "if_unchanged": True}
+    changed = api.ask("POST /api/elements", body={**place, **change})
     assert changed.json()["outcome"] == "ok"
 
 
@@ -312,10 +323,18 @@ def use_value_and_item_editors(api: Api, client: Client) -> None:
     }
     item = {"id": {"S": "ann"}}
     for call in (("CreateTable", table), ("PutItem", {"TableName": "items", "Item": item})):
-        assert client.runtime.run(DynamoRequest(*call)).status == 200
+        response = client.runtime.run(DynamoRequest(*call, call_id=uuid4().hex))
+        assert response.status == 200, response
     edit = {"before": json.dumps(item), "after": json.dumps({**item, "age": {"N": "7"}})}
     changed = api.ask("POST /api/item", body={"table": "dynamodb.items", **edit})
     assert changed.json()["attributes"] == ["age"]
+    place = {"table": "dynamodb.items", "key": "ann", "encoding": "text"}
+    (record,) = api.ask("GET /api/records", query=place).json()["records"]
+    delete = {**place, "sort_key": "", "context": record["context"], "if_unchanged": True}
+    assert sorted(api.ask("POST /api/item/delete", body=delete).json()["attributes"]) == [
+        "age",
+        "id",
+    ]
 
 
 def use_administration_port(api: Api) -> None:
@@ -361,7 +380,8 @@ def use_administration_port(api: Api) -> None:
     place = {"table": "default", "key": "cart", "sort_key": "x", "encoding": "text"}
     result = api.ask("GET /api/key", query=place).json()
     assert result["values"] == [{"text": "book"}]
-    stored = api.ask("POST /api/key", body={**put, "value": "pen", "context": result["context"]})
+    edit = {"value": "pen", "context": result["context"], "if_unchanged": True}
+    stored = api.ask("POST /api/key", body={**put, **edit})
     assert stored.json()["outcome"] == "ok"
     assert api.ask("GET /api/explain", query=place).json()["owners"]
     listed = {"table": "default", "encoding": "text", "prefix": "ca", "after": ""}
@@ -379,5 +399,6 @@ def use_administration_port(api: Api) -> None:
             "sort_key": "x",
             "encoding": "text",
             "context": result["context"],
+            "if_unchanged": True,
         },
     )
