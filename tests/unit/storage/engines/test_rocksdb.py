@@ -10,7 +10,7 @@ import pytest
 import rocksdict
 
 from kvorum.storage.engine import EngineFull
-from kvorum.storage.engines import compaction_space, rocksdb
+from kvorum.storage.engines import compaction_space, rocksdb, rocksdb_blocks
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
@@ -212,12 +212,21 @@ def test_flush_returns_freed_memory_to_the_system(tmp_path):
     assert int(subprocess.check_output([sys.executable, "-c", FRAGMENTED_HEAP, tmp_path])) > 70e6
 
 
-def test_indexes_and_filters_need_the_memory_that_the_manual_states(engine):
-    """``production.md`` allows 1.5 bytes for each small record."""
-    random, records = Random(1), 100_000
-    engine.commit([], [], [(b"\7" * 9 + random.randbytes(24), bytes(90)) for _ in range(records)])
-    compact(engine)
-    assert engine._db.property_int_value("rocksdb.estimate-table-readers-mem") < 1.5 * records
+def test_indexes_and_filters_need_the_memory_that_the_manual_states(engine, monkeypatch):
+    """``production.md`` allows 1.5 bytes for each small record, and a fixed amount."""
+
+    def memory_after_adding(records):
+        rows = [(b"\7" * 9 + random.randbytes(24), bytes(90)) for _ in range(records)]
+        engine.commit([], [], rows)
+        engine.trim()
+        compact(engine)
+        return engine._db.property_int_value("rocksdb.estimate-table-readers-mem")
+
+    random, fixed_bytes = Random(1), 80_000
+    monkeypatch.setattr(rocksdb_blocks, "EXACT_INDEX_BYTES_MAX", fixed_bytes)
+    assert memory_after_adding(50_000) < 1.5 * 50_000 + fixed_bytes
+    memory_after_adding(25_000)  # The store outgrows its exact indexes.
+    assert memory_after_adding(40_000) < 1.5 * 115_000
 
 
 def test_small_store_merges_its_runs_earlier_than_a_large_one(tmp_path, monkeypatch):
