@@ -2,9 +2,11 @@
 
 import subprocess
 import sys
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from itertools import count
 from random import Random
+from threading import Event
 
 import pytest
 import rocksdict
@@ -68,6 +70,46 @@ def test_compaction_needs_free_space_only_for_the_remaining_data(engine, tmp_pat
     assert not engine.is_compaction_postponed
     assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
     assert engine.scan(b"", b"\xff", 5000) == ROWS[:300]
+
+
+@contextmanager
+def constant_gets(engine):
+    """Keep a thread inside RocksDB's get, so that one is running when a compaction ends."""
+
+    def read():
+        while not stop.is_set():
+            with engine._thread_reads:
+                engine._db.get([key for key, _ in ROWS] * 10)
+
+    stop = Event()
+    with ThreadPoolExecutor(1) as thread:
+        reads = thread.submit(read)
+        try:
+            yield
+        finally:
+            stop.set()
+        reads.result()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_requested", [True, False])
+def test_input_of_a_compaction_is_deleted_although_a_get_was_using_it(
+    engine, tmp_path, is_requested
+):
+    """A full node flushes nothing more, and its next compaction needs that space."""
+
+    def has_one_file():
+        compact(engine, is_requested=False)
+        return len(list(tmp_path.glob("*.sst"))) == 1
+
+    for _ in range(3):
+        engine.commit([], [], ROWS)
+        with constant_gets(engine):
+            if is_requested:
+                compact(engine)
+            else:
+                engine._db.compact_range(None, None)  # Like a merge that RocksDB starts itself.
+        wait_until(has_one_file, "the compaction's input remains")
 
 
 def test_removals_rewrite_the_store_only_if_they_slow_down_scans(engine, monkeypatch):
