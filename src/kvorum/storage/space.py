@@ -97,6 +97,10 @@ class SpaceMeter:
         self._data_when_read = 0  # The size of the records at that time.
         # For each recent probe interval, the peak size of the engine's files, and the free space.
         self._readings: deque[tuple[int, int]] = deque([(0, 0)], RETURN_INTERVALS)
+        # The size of the engine's files and the reported free space when ``_engine`` was read.
+        self._last_reading: tuple[int, int] | None = None
+        # The output of running compactions that the file system still reports as free space.
+        self._uncharged_bytes = 0
         self._measured_bytes = 0
         self._measured_segment = 0
         # The sizes of the engine and of its records when space was shortest.
@@ -155,9 +159,10 @@ class SpaceMeter:
             return
         self._measured_bytes = buffer.bytes
         self._measured_segment = log.number
-        free = self._free_space()
-        if free is None:
+        reported_free = self._free_space()
+        if reported_free is None:
             return
+        free = max(reported_free - self._uncharged_bytes, 0)
         flushed_segments = log.number - (buffer.frozen is not None)
         level = self._assess(log, free, data_bytes)
         # The statistics of some engines are expensive, so old ones may show that space is ample.
@@ -165,6 +170,7 @@ class SpaceMeter:
         is_in_doubt = self.room - self._engine.temporary_bytes < self._ample_room
         if level != SpaceLevel.AMPLE or is_in_doubt or flushed_segments != self._flushed_segments:
             self._read_engine(self._share_of(free) + log.size_on_disk(), data_bytes)
+            free = self._without_uncharged_output(reported_free)
             if flushed_segments != self._flushed_segments:
                 self._flushed_segments = flushed_segments
                 self._used_before_flush = self._engine.used_bytes
@@ -176,6 +182,19 @@ class SpaceMeter:
 
     def on_probe_interval(self) -> None:
         self._readings.append((0, 0))
+
+    def _without_uncharged_output(self, free: int) -> int:
+        """Return the free space that will remain when the file system has counted all new files.
+
+        btrfs can take until its next commit to do so. The output of a compaction would meanwhile
+        count as room twice, and a full node would accept new data.
+        """
+        files = self.usage.files
+        had, was_free = self._last_reading or (files, free)
+        self._last_reading = (files, free)
+        uncharged = self._uncharged_bytes + files - had - max(was_free - free, 0)
+        self._uncharged_bytes = min(max(uncharged, 0), self._engine.temporary_bytes)
+        return max(free - self._uncharged_bytes, 0)
 
     def _with_removed_files(self, free: int) -> int:
         """Return the free space that will remain when the file system has finished its removals."""

@@ -134,6 +134,23 @@ def test_output_of_a_finished_compaction_does_not_count_as_room():
     assert volume.meter.level.name == "FULL"
 
 
+def test_disk_stays_full_while_the_file_system_has_not_counted_the_output_of_a_compaction():
+    volume = Volume()
+    # The file system updates its free space only after every third step.
+    for written in range(0, 4900, 400):
+        free = 5100 - written // 1200 * 1200
+        assert volume.level(4900, free, compaction=4900, temporary=written) == "FULL"
+        assert volume.meter.room == pytest.approx(200 * MB, abs=MB)
+
+
+def test_space_that_is_freed_during_a_compaction_counts_as_room():
+    volume = Volume()
+    assert volume.level(4900, 3100, compaction=4900, temporary=2000) == "FULL"
+    assert volume.level(4900, 3000 + 1500, compaction=4900, temporary=2100) == "AMPLE"
+    assert volume.level(4900, 5100 + 1500, compaction=4900) == "AMPLE"
+    assert volume.meter.room == pytest.approx(1700 * MB, abs=MB)
+
+
 def test_disk_is_not_full_while_the_file_system_removes_the_input_of_a_compaction():
     volume = Volume()
     assert volume.level(4500, 2500, compaction=4500, temporary=3000) == "LOW"
