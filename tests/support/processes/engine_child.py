@@ -18,6 +18,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from kvorum.model.keyspace import BEYOND_HINTS, SPACE_HINTS
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import Engine, EngineFailed, StorageError
@@ -25,7 +26,8 @@ from kvorum.storage.flush import drain, flushed_up_to
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.stores import store_on
 
-RECORDS: Final = {b"\x01%04d" % n: Random(n).randbytes(50 + n) for n in range(300)}
+# Unlike records, hints keep their keys in the engine, so they can be read without opening a store.
+RECORDS: Final = {SPACE_HINTS + b"%04d" % n: Random(n).randbytes(50 + n) for n in range(300)}
 NOT_DATA: Final = ("lock", "LOCK", "LOG", "OPTIONS", "IDENTITY", "-shm", "config.json")
 
 
@@ -96,7 +98,7 @@ def classify_records(name: str, place: str) -> Counter[str]:
             kind = {entry: "right", b"": "noticed", None: "missing"}.get(got, "wrong")
             counts[kind] += 1
         with suppress(EngineFailed):
-            rows = dict(buffer.scan(b"\x01", b"\x02", 1000))
+            rows = dict(buffer.scan(SPACE_HINTS, BEYOND_HINTS, 1000))
             counts["wrong"] += sum(RECORDS.get(key) != entry for key, entry in rows.items())
     except EngineFailed:
         return Counter(refused=1)
