@@ -2,15 +2,17 @@
 
 import subprocess
 import sys
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from itertools import count
 from random import Random
+from threading import Event
 
 import pytest
 import rocksdict
 
 from kvorum.storage.engine import EngineFull
-from kvorum.storage.engines import compaction_space, rocksdb
+from kvorum.storage.engines import compaction_space, rocksdb, rocksdb_blocks
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
@@ -68,6 +70,46 @@ def test_compaction_needs_free_space_only_for_the_remaining_data(engine, tmp_pat
     assert not engine.is_compaction_postponed
     assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
     assert engine.scan(b"", b"\xff", 5000) == ROWS[:300]
+
+
+@contextmanager
+def constant_gets(engine):
+    """Keep a thread inside RocksDB's get, so that one is running when a compaction ends."""
+
+    def read():
+        while not stop.is_set():
+            with engine._thread_reads:
+                engine._db.get([key for key, _ in ROWS] * 10)
+
+    stop = Event()
+    with ThreadPoolExecutor(1) as thread:
+        reads = thread.submit(read)
+        try:
+            yield
+        finally:
+            stop.set()
+        reads.result()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_requested", [True, False])
+def test_input_of_a_compaction_is_deleted_although_a_get_was_using_it(
+    engine, tmp_path, is_requested
+):
+    """A full node flushes nothing more, and its next compaction needs that space."""
+
+    def has_one_file():
+        compact(engine, is_requested=False)
+        return len(list(tmp_path.glob("*.sst"))) == 1
+
+    for _ in range(3):
+        engine.commit([], [], ROWS)
+        with constant_gets(engine):
+            if is_requested:
+                compact(engine)
+            else:
+                engine._db.compact_range(None, None)  # Like a merge that RocksDB starts itself.
+        wait_until(has_one_file, "the compaction's input remains")
 
 
 def test_removals_rewrite_the_store_only_if_they_slow_down_scans(engine, monkeypatch):
@@ -212,12 +254,21 @@ def test_flush_returns_freed_memory_to_the_system(tmp_path):
     assert int(subprocess.check_output([sys.executable, "-c", FRAGMENTED_HEAP, tmp_path])) > 70e6
 
 
-def test_indexes_and_filters_need_the_memory_that_the_manual_states(engine):
-    """``production.md`` allows 1.5 bytes for each small record."""
-    random, records = Random(1), 100_000
-    engine.commit([], [], [(b"\7" * 9 + random.randbytes(24), bytes(90)) for _ in range(records)])
-    compact(engine)
-    assert engine._db.property_int_value("rocksdb.estimate-table-readers-mem") < 1.5 * records
+def test_indexes_and_filters_need_the_memory_that_the_manual_states(engine, monkeypatch):
+    """``production.md`` allows 1.5 bytes for each small record, and a fixed amount."""
+
+    def memory_after_adding(records):
+        rows = [(b"\7" * 9 + random.randbytes(24), bytes(90)) for _ in range(records)]
+        engine.commit([], [], rows)
+        engine.trim()
+        compact(engine)
+        return engine._db.property_int_value("rocksdb.estimate-table-readers-mem")
+
+    random, fixed_bytes = Random(1), 80_000
+    monkeypatch.setattr(rocksdb_blocks, "EXACT_INDEX_BYTES_MAX", fixed_bytes)
+    assert memory_after_adding(50_000) < 1.5 * 50_000 + fixed_bytes
+    memory_after_adding(25_000)  # The store outgrows its exact indexes.
+    assert memory_after_adding(40_000) < 1.5 * 115_000
 
 
 def test_small_store_merges_its_runs_earlier_than_a_large_one(tmp_path, monkeypatch):
