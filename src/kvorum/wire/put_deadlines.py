@@ -5,7 +5,8 @@ through another node, and then replace a later write. A client therefore moves a
 previous attempt has expired (``client/core/late_responses.py``).
 
 A put states its deadline as a *lifetime*, which counts from the time at which it was first sent.
-The lifetime is a floating-point number in one byte, and 0 means none.
+The lifetime is a floating-point number in one byte, and 0 means none. If an HTTP client has
+supplied the put id, the lifetime counts from the current attempt (``PutRequest.attempt_delay``).
 
 Both times are on the receiving node's steady clock, so wall clocks do not matter. The sender reads
 that clock from the handshake. The reading is old when it arrives, which makes deadlines early and

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from itertools import product
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,11 +18,11 @@ KEYS = [f"k{number}" for number in range(20)]
 
 
 class Connection:
-    """An HTTP connection to the simulated node a."""
+    """An HTTP connection to a simulated node, by default to a."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, member: int = 1) -> None:
         self._cluster = cluster
-        self._process = cluster._world.process(1)
+        self._process = cluster._world.process(member)
         node: Any = self._process.node
         one: Any = SimpleNamespace(env=node.env, node=node, config=node.config)
         self._http = HttpNode(one)
@@ -42,18 +43,34 @@ class Connection:
         raise AssertionError("the node has not responded")
 
 
-def put(key: str) -> bytes:
-    return request("PUT", f"/tables/t/keys/{key}", b"first")
+def put(key: str, **headers: str) -> bytes:
+    return request("PUT", f"/tables/t/keys/{key}", b"first", **headers)
 
 
-def batch(key: str) -> bytes:
-    body = {"requests": [{"op": "put", "key": {"text": key}, "value": {"text": "first"}}]}
-    encoded = json.dumps(body).encode()
+def batch(key: str, **headers: str) -> bytes:
+    operation = {"op": "put", "key": {"text": key}, "value": {"text": "first"}}
+    if headers:
+        operation["put_id"] = headers["X_Kvorum_Put_Id"]
+    encoded = json.dumps({"requests": [operation]}).encode()
     return request("POST", "/tables/t/batch", encoded, Content_Type="application/json")
 
 
-def delete(key: str) -> bytes:
-    return request("DELETE", f"/tables/t/keys/{key}")
+def delete(key: str, **headers: str) -> bytes:
+    return request("DELETE", f"/tables/t/keys/{key}", **headers)
+
+
+def put_id(cluster: Cluster, age_seconds: float | None) -> dict[str, str]:
+    """Return the header of a put id of this age, or no header for None."""
+    if age_seconds is None:
+        return {}
+    return {"X_Kvorum_Put_Id": f"{int((cluster.time() - age_seconds) * 1000)}-{'ab' * 16}"}
+
+
+# An id is old if the write is a retry, and dated in the future if the client's clock is ahead.
+each_kind_of_id = pytest.mark.parametrize(
+    ("write", "id_age"),
+    [*product((put, batch, delete), (None, 0)), (put, 50), (put, -50)],
+)
 
 
 def status_of(response: HttpResponse) -> int:
@@ -82,16 +99,16 @@ def key_of(cluster: Cluster, is_owned: bool) -> str:
     raise AssertionError("no key has such owners")
 
 
-@pytest.mark.parametrize("write", [put, batch, delete])
+@each_kind_of_id
 @pytest.mark.parametrize("is_owned", [True, False])
-def test_abandoned_write_does_not_replace_a_later_one(cluster, write, is_owned):
+def test_abandoned_write_does_not_replace_a_later_one(cluster, write, id_age, is_owned):
     key, connection, world = key_of(cluster, is_owned), Connection(cluster), cluster._world
     table = cluster.client("b").table("t")
     table.get(key)
     delayed = [machine for machine in world.machines.values() if machine.member != 1]
     for machine in delayed:
         machine.pause()
-    connection.send(write(key))
+    connection.send(write(key, **put_id(cluster, id_age)))
     cluster.sleep(0.3)
     connection.give_up()
     cluster.pause("a", at_once=True)
@@ -99,21 +116,37 @@ def test_abandoned_write_does_not_replace_a_later_one(cluster, write, is_owned):
         machine.resume()
     table.put(key, b"second", retry=True)
     cluster.start("a", at_once=True)
-    connection.response()
+    status = status_of(connection.response())
+    assert status != 503 or id_age is None, "an earlier attempt may have been applied"
     cluster.sleep(2)
     assert table.get(key).values == (b"second",)
 
 
-@pytest.mark.parametrize("write", [put, batch])
+@pytest.mark.parametrize(
+    ("write", "id_age"), [(put, None), (batch, None), (batch, 0), (put, 50), (put, -50)]
+)
 @pytest.mark.parametrize("is_owned", [True, False])
-def test_delayed_write_succeeds_if_its_client_still_waits(cluster, write, is_owned):
+def test_delayed_write_succeeds_if_its_client_still_waits(cluster, write, id_age, is_owned):
     key, connection = key_of(cluster, is_owned), Connection(cluster)
     cluster.pause("bcde", at_once=True)
-    connection.send(write(key))
+    connection.send(write(key, **put_id(cluster, id_age)))
     cluster.sleep(0.4)
     cluster.start("bcde", at_once=True)
     assert status_of(connection.response()) == 204
     assert cluster.client("b").table("t").get(key).values == (b"first",)
+
+
+@pytest.mark.parametrize("is_owned", [True, False])
+def test_retry_with_a_put_id_does_not_replace_a_later_write(cluster, is_owned):
+    key, table = key_of(cluster, is_owned), cluster.client("b").table("t")
+    write = put(key, **put_id(cluster, 0))
+    for member in (1, 2, 3, 4, 5):
+        connection = Connection(cluster, member)
+        connection.send(write)
+        assert connection.response().status == 204
+        if member == 1:
+            table.put(key, b"second")
+    assert table.get(key).values == (b"second",)
 
 
 def add(key: str) -> bytes:

@@ -12,10 +12,10 @@ new client id, so that the id of that put is never settled.
 An HTTP library or proxy may repeat a PUT or DELETE whose response was lost, and the repeated
 request gets a new id. Generated ids therefore come from the counter range for repeatable puts.
 
-A client that gives up may write a newer value through another node. A put with a generated id
-therefore has a short deadline (``wire/put_deadlines.py``), and after missing it is sent again only
-if its client is still connected. A put with a supplied id cannot have one, because its retries must
-be searched for (``protocol/requests/duplicate_search.py``).
+A client that gives up may write a newer value through another node. Each attempt of a put
+therefore has a short deadline (``wire/put_deadlines.py``), and after missing it the put is sent
+again only if its client is still connected. A put with a supplied id may also be a retry, so nodes
+still search for its other attempts (``protocol/requests/duplicate_search.py``).
 """
 
 from collections.abc import Callable
@@ -33,6 +33,7 @@ from kvorum.wire.client_frames import (
     RESENT,
     TABLE_TTL_FIRST,
     TOUCH,
+    delayed_by,
     put_frame,
 )
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
@@ -40,7 +41,7 @@ from kvorum.wire.put_deadlines import EXPIRED_TEXT, code_at_most
 
 CLIENT_ID_BYTES: Final = 8
 # The refusal codes that map to HTTP status 503.
-UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
+UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER, EXPIRED)
 # The time that nodes get to start the first attempt of a put, unless the table's writes are slow.
 START_WITHIN_US: Final = 100_000
 START_WITHIN_US_PER_BYTE: Final = 1
@@ -52,8 +53,8 @@ class SentPut:
     """A put in flight, from when it is sent to the node until the client gets its outcome."""
 
     __slots__ = (
-        "_clock_offset", "_ids", "_in_doubt", "_open", "_sent_at", "_start_within", "_table",
-        "put_id",
+        "_began_at", "_clock_offset", "_ids", "_in_doubt", "_open", "_sent_at", "_start_within",
+        "_table", "put_id",
     )  # fmt: skip
 
     def __init__(
@@ -75,13 +76,17 @@ class SentPut:
         # When the current attempt was sent, on the node's steady clock, and how much later it
         # expires. Both are 0 for a put without a deadline.
         self._sent_at = self._start_within = 0
+        self._began_at = 0  # When this request's first attempt was sent.
 
     def set_deadline(self, node: Node, table: bytes) -> None:
         """Give the next attempt a deadline, if the put can have one."""
-        # Compatibility with 0.8.0: its forwarder would hold an expired put for a frozen leader.
-        if self._open is None or not (node.is_upgraded or table in node.registry.plain):
+        # Compatibility with 0.8.0: its forwarder would hold an expired put for a frozen leader, and
+        # it cannot read the deadline of a put with a supplied id.
+        if not node.is_upgraded and (self._open is None or table not in node.registry.plain):
             return
         self._table, self._sent_at = table, node.handshakes.steady
+        if not self._start_within:
+            self._began_at = self._sent_at
         self._start_within = START_WITHIN_GROWTH * self._start_within or max(
             START_WITHIN_US, 2 * self._ids.usual_us.get(table, 0)
         )
@@ -99,8 +104,7 @@ class SentPut:
             self._in_doubt = True
         else:
             has_expired = kind == REFUSED and frame[LENGTH_BYTES + CODE_OFFSET] == EXPIRED
-        age = now - self._first_sent
-        return has_expired and age < 2 * node.requests.timeout_us
+        return has_expired and now - self._began_at < 2 * node.requests.timeout_us
 
     @property
     def _first_sent(self) -> int:
@@ -125,10 +129,14 @@ class SentPut:
     ) -> bytes:
         """Return the put as a native client would send it."""
         client, counter, _ = self.put_id
-        first_sent, lifetime = self._first_sent, 0
+        first_sent, lowest_open, lifetime = self._first_sent, self.lowest_open, 0
         if self._start_within:
-            start_by = self._sent_at + self._start_within + len(value) * START_WITHIN_US_PER_BYTE
-            lifetime = code_at_most(start_by - first_sent)
+            delay = self._sent_at - first_sent
+            allowed = self._start_within + len(value) * START_WITHIN_US_PER_BYTE
+            if self._open is None:
+                lowest_open, lifetime = delayed_by(delay), code_at_most(allowed)
+            else:
+                lifetime = code_at_most(delay + allowed)
         return put_frame(
             number,
             flags | REPORT_READ,
@@ -141,7 +149,7 @@ class SentPut:
             client,
             counter,
             first_sent,
-            self.lowest_open,
+            lowest_open,
             options.w,
             options.durability,
             options.sloppy,

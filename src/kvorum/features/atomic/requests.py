@@ -788,7 +788,7 @@ class AtomicRequests(TableKind):
         # harmless for a native put, whose retries have the same put id.
         if (
             put.lifetime
-            and age > lifetime_of(put.lifetime)
+            and age - put.attempt_delay > lifetime_of(put.lifetime)
             and (put.has_http_deadline or put.content_type.startswith(FUNCTION_PREFIX))
         ):
             self.finish(request, expired_frame(request.number, steady, False))

@@ -1,7 +1,7 @@
-"""Finds out whether another node has already written a put that has no deadline.
+"""Finds out whether another node has already written a put that may be retried at any time.
 
-HTTP clients with a put id and native clients that set no deadline may retry on another node at any
-time, so their attempts cannot expire (``wire/put_deadlines.py``). If such an attempt looks delayed,
+HTTP clients with a put id and native clients that set no deadline may retry on another node without
+waiting for an attempt to expire (``wire/put_deadlines.py``). If such an attempt looks delayed,
 the coordinator first fixes what the put replaces and its timestamp, and then asks the key's other
 nodes for the put id. If one knows it, that node responds to the put. If none does, the put had not
 been acknowledged when its meaning was fixed, so it cannot replace a write that follows it.

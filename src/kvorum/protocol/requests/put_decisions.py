@@ -20,6 +20,7 @@ COUNTER: Final = Resolution.COUNTER
 
 def is_expired(put: PutRequest, age: int) -> bool:
     """Return whether a put has a deadline and has missed it, or its sender's clock is ahead."""
+    age -= put.attempt_delay
     return put.lifetime != 0 and (age > lifetime_of(put.lifetime) or age < -DRIFT_MAX_US)
 
 

@@ -6,9 +6,10 @@ import pytest
 
 from kvorum.api.rest.headers import PutId
 from kvorum.api.rest.put_ids import PutIdGenerator
+from kvorum.model.binary import u32
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.testing import Cluster
-from kvorum.wire.client_frames import CHANGE, DEFAULT, READ_FIRST, TOMBSTONE
+from kvorum.wire.client_frames import CHANGE, DEFAULT, READ_FIRST, REQUEST_NUMBER_OFFSET, TOMBSTONE
 from kvorum.wire.framing import LENGTH_BYTES, PUT_OK, UNKNOWN
 from tests.support.fakes.recording import RecordingPort
 
@@ -23,20 +24,30 @@ class Write(RecordingPort):
         self.cluster, self.table, self.flags = cluster, table, flags
         self.put_id = PutId(b"a client", cluster.now, EPOCH + cluster.now)
         self.kinds = []
+        self.has_deadline = True
+        self._requests = []  # For each request number, its process, put and way to send it.
 
     def send(self, frame):
-        self.kinds.append(frame[LENGTH_BYTES])
+        process, sent, submit = self._requests[u32(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET) - 1]
+        if sent.may_send_again(process.node, frame):
+            self.cluster._world.schedule.after(2000, lambda: process.run_turn(submit))
+        else:
+            self.kinds.append(frame[LENGTH_BYTES])
 
     def begin(self, name):
         process = self.cluster._machine(name).process
         node = process.node
 
+        sent = PutIdGenerator(bytes).send(self.put_id, node.env.wall, node.handshakes.steady)
+        number, table = len(self._requests) + 1, node.registry.by_name(self.table).id
+
         def submit():
-            sent = PutIdGenerator(bytes).send(self.put_id, node.env.wall, node.handshakes.steady)
-            table = node.registry.by_name(self.table).id
-            frame = sent.frame(1, self.flags, table, b"home", b"", b"", b"1", b"", OPTIONS)
+            if self.has_deadline:
+                sent.set_deadline(node, table)
+            frame = sent.frame(number, self.flags, table, b"home", b"", b"", b"1", b"", OPTIONS)
             node.on_client(self, frame[LENGTH_BYTES:])
 
+        self._requests.append((process, sent, submit))
         process.run_turn(submit)
 
     def at(self, name):
@@ -114,7 +125,7 @@ def test_put_that_was_forwarded_to_a_frozen_node_does_not_replace_a_later_one(cl
     client = cluster.client("b")
     client.create_table("orders", resolution=resolution)
     put = Write(cluster, "orders", READ_FIRST)
-    put.forwards = True
+    put.forwards, put.has_deadline = True, False
     cluster.pause("a")
     cluster.sleep(6)
     client.table("orders").set("home", b"later")
