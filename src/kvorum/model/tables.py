@@ -18,9 +18,9 @@ higher version wins. A node stores and merges it without needing to know its mea
 option always loses, so a change that omits an option cannot reset it.
 
 Nodes derive the id from the name and the resolution, so that independent creations yield one table
-(``protocol/tables/table_ids.py``). Several ids can still have one name, because the resolutions
-differ or an earlier release chose a random id. The lowest id is then in use, and the others are
-*hidden* until an operator drops them. The table ``default`` always exists and has a fixed id.
+(``protocol/tables/table_ids.py``). Several ids can still have one name, above all if an earlier
+release has created them. The lowest id is then in use, and the others are *hidden* until an
+operator drops them. The table ``default`` always exists and has a fixed id.
 """
 
 import re

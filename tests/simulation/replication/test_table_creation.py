@@ -2,7 +2,9 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
+from itertools import permutations
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -83,14 +85,97 @@ def test_concurrent_creations_succeed_only_with_the_settings_that_win(cluster, c
         assert sorted(cluster.client().table(name).keys()) == [b"%d" % n for n in winners]
 
 
-def create_unconfirmed(cluster, node, **options):
-    """Create the table "t" on a node that has not noticed yet that it is cut off."""
-    client = kvorum.connect(cluster.address(node), only_given=True)
+def create_while_cut_off(cluster, **options):
+    """Try to create the table "t" on c, which has not noticed yet that it is cut off."""
+    client = kvorum.connect(cluster.address("c"), only_given=True)
     client.tables()
     cluster.partition("ab", "c", at_once=True)
     with pytest.raises(kvorum.OutcomeUnknown):
         client.create_table("t", **options)
+    cluster.sleep(10)  # Its connections close, so that the claim is never delivered.
+
+
+def create_unconfirmed(cluster, node, **options):
+    """Create the table "t" on a node that is cut off at the moment at which it stores the table."""
+    client = kvorum.connect(cluster.address(node), only_given=True)
+    client.tables()
+    world, member = cluster._world, "abc".index(node) + 1
+    tables = world.process(member).node.tables
+    adopt = tables.adopt
+    links = [link for link in permutations(world.machines, 2) if member in link]
+
+    def cut_off_and_adopt(settings):
+        world.network.cut(links)
+        return adopt(settings)
+
+    with patch.object(tables, "adopt", cut_off_and_adopt), pytest.raises(kvorum.OutcomeUnknown):
+        client.create_table("t", **options)
+    cluster.partition("abc".replace(node, ""), node, at_once=True)
+    world.network.heal(links)  # The network counts cuts, so the network partition remains.
     return client
+
+
+each_pair_of_types = pytest.mark.parametrize(
+    ("first", "second"), list(permutations(("lww", "siblings", "atomic"), 2))
+)
+
+
+@each_pair_of_types
+def test_failed_creation_does_not_hide_a_table_of_another_type(cluster, first, second):
+    create_while_cut_off(cluster, resolution=first)
+    client = cluster.client("a")
+    created = client.create_table("t", resolution=second)
+    client.table("t").set("k", b"acknowledged")
+    cluster.heal()
+    assert cluster.client("c").table("t").get("k").values == (b"acknowledged",)
+    assert [table.table_id for table in named(cluster)] == [created.table_id]
+
+
+@each_pair_of_types
+def test_table_that_only_a_cut_off_node_has_stored_keeps_its_name(cluster, first, second):
+    create_unconfirmed(cluster, "c", resolution=first)
+    client = cluster.client("a")
+    with pytest.raises(kvorum.BadRequest, match="resolution"):
+        client.create_table("t", resolution=second)
+    client.table("t").set("k", b"acknowledged")
+    cluster.heal()
+    assert cluster.client("c").table("t").get("k").values == (b"acknowledged",)
+    assert [table.options["resolution"] for table in named(cluster)] == [first]
+
+
+@pytest.mark.parametrize(("first", "second"), [("lww", "atomic"), ("atomic", "lww")])
+def test_creation_that_is_delayed_in_a_frozen_node_does_not_hide_a_table(cluster, first, second):
+    slow = kvorum.connect(cluster.address("c"), only_given=True, timeout_seconds=1)
+    slow.tables()
+    cluster.pause("c", at_once=True)
+    with pytest.raises(kvorum.KvorumError):
+        slow.create_table("t", resolution=first)
+    client = cluster.client("a")
+    client.create_table("t", resolution=second)
+    client.table("t").set("k", b"acknowledged")
+    cluster.start("c")
+    assert [table.options["resolution"] for table in named(cluster)] == [second]
+
+
+def test_creation_waits_for_a_voter_that_may_have_chosen_another_type(cluster):
+    create_while_cut_off(cluster, resolution="lww")
+    cluster.heal()
+    cluster.kill("b")
+    client = cluster.client("a")
+    with pytest.raises(kvorum.OutcomeUnknown):
+        client.create_table("t", resolution="siblings")
+    cluster.start("b")
+    client.create_table("t", resolution="siblings")
+
+
+def test_claim_that_has_lost_does_not_obstruct_a_creation_after_a_drop(cluster):
+    create_while_cut_off(cluster, resolution="lww")
+    cluster.heal()
+    client = cluster.client("a")
+    client.create_table("t", resolution="siblings")
+    client.drop_table("t")
+    cluster.kill("b")
+    client.create_table("t", resolution="counter")
 
 
 def test_both_sides_of_a_network_partition_create_one_table_and_changes_survive(cluster):
@@ -226,8 +311,8 @@ def test_node_that_has_missed_a_drop_does_not_create_the_dropped_table(
     cluster, is_recreated, monkeypatch
 ):
     admin = cluster.client()
-    with monkeypatch.context() as patch:
-        patch.setattr(cluster._world.process(3).node.tables, "learn", lambda *_: None)
+    with monkeypatch.context() as scope:
+        scope.setattr(cluster._world.process(3).node.tables, "learn", lambda *_: None)
         with kvorum.connect(cluster.address("a"), only_given=True) as client:
             dropped = client.create_table("t").table_id
             client.drop_table("t")

@@ -45,7 +45,7 @@ def test_handshake_messages_have_their_own_frame_kinds() -> None:
 
 
 def test_extra_fields_from_a_newer_node_are_ignored() -> None:
-    newer = msgspec.msgpack.encode([13, 1, None, False, [], "and", ["what", "not"]])
+    newer = msgspec.msgpack.encode([13, 1, None, False, [], None, "and", ["what", "not"]])
     assert decode_control(bytes((CONTROL,)) + newer) == TablesUpdated(1)
 
 

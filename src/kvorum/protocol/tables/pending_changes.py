@@ -22,6 +22,7 @@ from kvorum.protocol.environment import ClientChannel, begin_request, end_reques
 from kvorum.protocol.internal_errors import contain, failure_frame
 from kvorum.protocol.peers.queries import NoResponse
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.tables.name_claims import NameVote
 from kvorum.protocol.tables.region_majorities import regions_without_majority
 from kvorum.protocol.tables.table_voters import TableVoters
 from kvorum.wire.client_frames import unknown_frame
@@ -56,9 +57,12 @@ class _Change:
     on_confirmed: Callable[[list[int]], None]
     on_no_majority: Callable[[list[int]], None]
     confirmed: set[int] = field(default_factory=set)
+    vote: NameVote | None = None  # For a claim, which needs a majority of equal votes.
 
     def lacks_voters(self, voters: TableVoters) -> bool:
         """Return whether the change needs a majority of the voters, and does not have it."""
+        if self.vote is not None:
+            return not self.vote.is_decided
         has_majority = voters.are_majority(self.confirmed, with_me=self.state is _State.STORED)
         return self.needs in (_Needs.REACHABLE_AND_VOTERS, _Needs.VOTERS) and not has_majority
 
@@ -171,6 +175,31 @@ class PendingChanges:
         query, waiting = TablesUpdate(0, [], wanted=wanted), dict.fromkeys(self._voters.others)
         self._begin(client, _Change(query, _Needs.VOTERS, _State.STORED, waiting, resume, refuse))
 
+    def claim_name(
+        self, client: ClientChannel, request: int, vote: NameVote, handle: Callable[[], None]
+    ) -> None:
+        """Collect votes until a name is decided, and then call ``handle``, which may refuse."""
+        if vote.is_decided:
+            handle()
+            return
+        claim = vote.claim
+
+        def resume(_: list[int]) -> None:
+            self.resume(client, request, handle)
+
+        def give_up(silent: list[int]) -> None:
+            text = (
+                f"a majority of the voters has not agreed to create table {claim.name}, because "
+                f"these did not respond in time: {self._voters.names(silent)}. The creation can "
+                "still take effect; repeat it when they are available"
+            )
+            client.answer(unknown_frame(request, text, QUORUM_NOT_MET))
+
+        query = TablesUpdate(0, [], wanted=([claim.name], [claim.id]), claim=claim)
+        waiting = dict.fromkeys(self._voters.others)
+        change = _Change(query, _Needs.VOTERS, _State.STORED, waiting, resume, give_up, vote=vote)
+        self._begin(client, change)
+
     def has_voters(
         self, client: ClientChannel, request: int, outcome: str, retry: Callable[[], None]
     ) -> bool:
@@ -248,8 +277,9 @@ class PendingChanges:
     ) -> None:
         if isinstance(result, TablesUpdated):
             self._learn(result.rivals)
-            change.waiting.pop(member, None)
-            change.confirmed.add(member)
+            if change.vote is None or change.vote.count(member, result.vote):
+                change.waiting.pop(member, None)
+                change.confirmed.add(member)
             for table in (*change.update.tables, *result.rivals):
                 self._voters.on_known_by(member, table.id)
             self._finish_if_ready(change)

@@ -7,7 +7,9 @@ client is then answered as if the winning table had already existed, so it gets 
 for other settings.
 
 The resolution is part of the id, because one table cannot hold the records of two resolutions. The
-table that loses is dropped if it is still empty. Otherwise it is hidden (``hidden_tables.py``).
+voters therefore choose one id before any node stores it (``name_claims.py``). If a name gets two
+tables nevertheless, as it can during an upgrade, the table that loses is dropped if it is still
+empty. Otherwise it is hidden (``hidden_tables.py``).
 """
 
 from functools import partial
@@ -20,6 +22,7 @@ from kvorum.model.tables import is_created_near
 from kvorum.protocol.environment import ClientChannel, end_request
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables import table_rules
+from kvorum.protocol.tables.name_claims import NameVote
 from kvorum.protocol.tables.table_service import Tables
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableCreate
@@ -75,10 +78,31 @@ class _Creation:
         table_rules.check_settings(shared, wanted)
         tables.check_writable()
         outcome = f"table {create.name} was not created"
-        if tables.changes.has_voters(self._client, create.request, outcome, self._retry):
-            tables.adopt(wanted)
-            tables.learn([], self._limits)
-            self._replicate([wanted], self._limits, self._on_created, needs_majority=True)
+        if not tables.changes.has_voters(self._client, create.request, outcome, self._retry):
+            return
+        # Compatibility with 0.8.0: its voters ignore claims.
+        if not shared.is_upgraded:
+            self._store()
+            return
+        vote = NameVote(shared, tables.voters, tables.claims, wanted)
+        tables.changes.claim_name(self._client, create.request, vote, partial(self._on_vote, vote))
+
+    def _on_vote(self, vote: NameVote) -> None:
+        """Store the requested table if it has won the name, and otherwise start again."""
+        self._tables.check_writable()
+        current = self._shared.registry.by_name(self._wanted.name)
+        winner = vote.winner if vote.is_open else current
+        if winner is not None and winner.id == self._wanted.id:
+            self._store()
+            return
+        if winner is not None:
+            self._tables.learn([winner])
+        self._retry()
+
+    def _store(self) -> None:
+        self._tables.adopt(self._wanted)
+        self._tables.learn([], self._limits)
+        self._replicate([self._wanted], self._limits, self._on_created, needs_majority=True)
 
     def _on_created(self, unreached: list[int]) -> None:
         """Withdraw the new table if it has lost its name and is certainly empty. Then respond."""

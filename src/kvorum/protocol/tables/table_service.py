@@ -41,6 +41,7 @@ from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.drop_cleanup import DropCleanup
 from kvorum.protocol.tables.long_names import LongNames
+from kvorum.protocol.tables.name_claims import NameClaims
 from kvorum.protocol.tables.pending_changes import PendingChanges
 from kvorum.protocol.tables.record_counts import RecordCounter
 from kvorum.protocol.tables.table_voters import TableVoters
@@ -80,6 +81,7 @@ class Tables:
         self.counting = RecordCounter(shared, records)
         self.long_names = LongNames(shared)
         self.voters = TableVoters(shared)
+        self.claims = NameClaims(shared.registry)
         self.changes = PendingChanges(shared, self.voters, self.learn)
         self.upgrade = Upgrade(shared, self.adopt)
         for _, encoded in _read_space(store, SPACE_TABLES):
@@ -144,6 +146,7 @@ class Tables:
         assert merged is not None
         if is_new:
             self.voters.on_new_table(merged.id)
+        self.claims.on_table(merged)
         if merged.id == DEFAULT_TABLE_ID:
             self.upgrade.on_default_changed()
         self._shared.store.put(SPACE_TABLES + merged.id, encode_settings(merged))
@@ -167,7 +170,9 @@ class Tables:
         self.learn(update.tables, update.users)
         if update.wants_sizes:
             return self.counting.report(update.number)
-        return TablesUpdated(update.number, rivals=self._rivals(update) if update.number else [])
+        rivals = self._rivals(update) if update.number else []
+        vote = None if update.claim is None else self.claims.vote(update.claim)
+        return TablesUpdated(update.number, rivals=rivals, vote=vote)
 
     def _rivals(self, update: TablesUpdate) -> list[TableSettings]:
         """Return the settings known here that compete with those in a merged update."""

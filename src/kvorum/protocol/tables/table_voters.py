@@ -27,13 +27,17 @@ class TableVoters:
         self._unconfirmed: dict[bytes, set[int]] = {}
 
     @property
+    def members(self) -> tuple[int, ...]:
+        return voters_of(self._shared.ring.topology)
+
+    @property
     def others(self) -> list[int]:
         """The voters other than this node."""
-        return [one for one in voters_of(self._shared.ring.topology) if one != self._shared.me]
+        return [one for one in self.members if one != self._shared.me]
 
     def are_majority(self, members: Container[int], with_me: bool = True) -> bool:
         """Return whether some members, by default with this node, are a majority of the voters."""
-        voters, me = voters_of(self._shared.ring.topology), self._shared.me
+        voters, me = self.members, self._shared.me
         present = [voter for voter in voters if (with_me if voter == me else voter in members)]
         return is_majority(voters, present)
 

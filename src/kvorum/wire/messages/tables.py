@@ -40,6 +40,8 @@ class TablesUpdate(Message, tag=12):
     backup: BackupReport | None = None
     # Table names and ids. The response should include the tables that the receiver knows by them.
     wanted: tuple[list[str], list[bytes]] | None = None
+    # With ``wanted``: a table that the sender wants to create (``protocol/tables/name_claims.py``).
+    claim: TableSettings | None = None
 
 
 class TablesUpdated(Message, tag=13):
@@ -55,6 +57,7 @@ class TablesUpdated(Message, tag=13):
     # What the sender knows instead of the settings in the update: other states of those tables, and
     # other tables with their names. Also the tables that the update wanted.
     rivals: list[TableSettings] = []
+    vote: TableSettings | None = None  # The first claim for the name that the update has claimed.
 
 
 class TableQuery(ReadRequest, tag=23):

@@ -70,7 +70,7 @@ def create_table(harness: OneNode, name: str = "carts", **choices: Any) -> Table
 def test_newly_started_node_syncs_tables_before_it_creates_one() -> None:
     """Otherwise it would create a second table of that name, hiding the records of one of them."""
     other = OneNode(2).connect(3)
-    other.question(TableCreate(1, "carts"))
+    other.question_as_only_voter(TableCreate(1, "carts"))
     settings = other.node.registry.by_name("carts")
     harness = OneNode(1, adopts=False)
     harness.question(TableCreate(5, "carts"))
@@ -117,7 +117,7 @@ def test_members_that_do_not_confirm_a_change_are_reported_after_one_second() ->
 
 def test_creation_waits_longer_for_a_majority_of_the_voters() -> None:
     harness = OneNode().connect(2)
-    harness.question(TableCreate(1, "carts"))
+    harness.question_as_only_voter(TableCreate(1, "carts"))
     harness.sync()
     harness.advance(SECOND)
     assert harness.client.take() == []
@@ -129,7 +129,7 @@ def test_member_that_syncs_all_tables_is_not_reported_as_missing_a_change() -> N
     """A member that reconnects receives all tables, and is then not reported as unreached."""
     harness = OneNode().connect()
     harness.env.unreachable[2] = None
-    harness.question(TableCreate(1, "carts"))
+    harness.question_as_only_voter(TableCreate(1, "carts"))
     harness.sync()
     harness.confirm_tables(3)
     assert harness.client.take() == []
@@ -375,7 +375,7 @@ def test_table_change_does_not_wait_for_a_member_that_has_left() -> None:
         topology, members=(*topology.members, Member(9, "i", "10.0.0.9", 7401)), next_member=10
     )
     harness = OneNode(topology=joined).connect()
-    harness.question(TableCreate(1, "carts"))
+    harness.question_as_only_voter(TableCreate(1, "carts"))
     harness.sync()
     harness.learn(next_epoch(joined, members=topology.members))
     assert 9 not in harness.env.links
