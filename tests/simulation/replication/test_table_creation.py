@@ -92,7 +92,6 @@ def create_while_cut_off(cluster, **options):
     cluster.partition("ab", "c", at_once=True)
     with pytest.raises(kvorum.OutcomeUnknown):
         client.create_table("t", **options)
-    cluster.sleep(10)  # Its connections close, so that the claim is never delivered.
 
 
 def create_unconfirmed(cluster, node, **options):
@@ -157,9 +156,14 @@ def test_creation_that_is_delayed_in_a_frozen_node_does_not_hide_a_table(cluster
     assert [table.options["resolution"] for table in named(cluster)] == [second]
 
 
+def leave_a_claim_on_c(cluster):
+    """Let c keep the claim of a creation that no other voter has heard of."""
+    claim = TableSettings("t", b"claimed!", 2, 2, Resolution.LWW)
+    cluster._world.process(3).node.tables.claims.vote(claim)
+
+
 def test_creation_waits_for_a_voter_that_may_have_chosen_another_type(cluster):
-    create_while_cut_off(cluster, resolution="lww")
-    cluster.heal()
+    leave_a_claim_on_c(cluster)
     cluster.kill("b")
     client = cluster.client("a")
     with pytest.raises(kvorum.OutcomeUnknown):
@@ -169,8 +173,7 @@ def test_creation_waits_for_a_voter_that_may_have_chosen_another_type(cluster):
 
 
 def test_claim_that_has_lost_does_not_obstruct_a_creation_after_a_drop(cluster):
-    create_while_cut_off(cluster, resolution="lww")
-    cluster.heal()
+    leave_a_claim_on_c(cluster)
     client = cluster.client("a")
     client.create_table("t", resolution="siblings")
     client.drop_table("t")

@@ -428,9 +428,10 @@ class OneNode:
     def confirm_tables(
         self, member: int, sizes: list[tuple[bytes, int, int]] | None = None
     ) -> None:
-        """Respond to the last ``TablesUpdate`` that was sent to ``member``."""
+        """Respond to the last ``TablesUpdate`` that was sent to ``member``, and grant a claim."""
         updates = [m for to, m in self.env.sent if to == member and isinstance(m, TablesUpdate)]
-        self.node.on_control(member, TablesUpdated(updates[-1].number, sizes))
+        last = updates[-1]
+        self.node.on_control(member, TablesUpdated(last.number, sizes, vote=last.claim))
 
     def disconnect(self, member: int) -> None:
         self.env.links[member].close()

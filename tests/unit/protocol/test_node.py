@@ -149,7 +149,9 @@ def lease_of(harness: OneNode) -> int:
 
 def with_lease() -> OneNode:
     harness = OneNode().connect()
-    harness.question(TableCreate(1, "clocked", resolution="lww", durability="none", w=1))
+    harness.question_as_only_voter(
+        TableCreate(1, "clocked", resolution="lww", durability="none", w=1)
+    )
     harness.sync()
     return harness
 
@@ -268,7 +270,7 @@ def test_table_change_counts_as_a_pending_request_until_its_response() -> None:
     """A shutdown waits for pending requests, including those that arrived over HTTP."""
     harness = OneNode(durable=False).connect()
     assert not harness.node.has_pending_requests
-    harness.question(TableCreate(1, "carts", durability="none"))
+    harness.question_as_only_voter(TableCreate(1, "carts", durability="none"))
     assert harness.node.has_pending_requests
     harness.confirm_tables(2)
     harness.advance(QUERY_TIMEOUT.us)

@@ -128,6 +128,7 @@ def test_table_change_response_lists_unreached_nodes() -> None:
     http = HttpNode(one)
     client = http.client()
     client.send(b"PUT /tables/t HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    one.confirm_tables(2)  # The claim of the name.
     one.confirm_tables(2)
     one.advance(1_100_000)
     (reply,) = client.take_now()

@@ -59,7 +59,7 @@ def test_unknown_and_dropped_tables_have_no_request_metrics() -> None:
     harness.put(table=b"no table")
     harness.get(table=b"no table")
     assert list(harness.env.counters.tables) == []
-    harness.question(TableCreate(1, "carts", r=1, w=1, durability="none"))
+    harness.question_as_only_voter(TableCreate(1, "carts", r=1, w=1, durability="none"))
     table_id = harness.node.registry.tables()[0].id
     assert table_id != DEFAULT_TABLE_ID
     harness.get(table=table_id, r=1)
