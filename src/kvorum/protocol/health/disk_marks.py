@@ -2,7 +2,8 @@
 
 A **mark** names a start of a data directory and a position in its write-ahead log that has been
 synced. Once per probe interval, a node that has written something sends its mark to its peers. They
-store it, and return it in every later handshake. Nothing is added to the path of a request.
+store it, and return it in every later handshake. A Raft candidate also sends its mark ahead of its
+requests for votes. Nothing is added to the path of a request that has a leader or needs none.
 """
 
 from typing import Final
@@ -98,6 +99,15 @@ class DiskMarks:
                 announced[member] = mark.position
             else:
                 del announced[member]
+
+    def announce_to(self, member: int) -> None:
+        """Send this node's mark to a member that has checked the earlier one, unless it has it."""
+        store, announced = self._shared.store, self._announced
+        if store.volatile or announced.get(member, -1) >= store.durable_position:
+            return
+        is_sent = self._shared.env.send(member, DiskProgress(self._own_mark(), self._own_flag))
+        if is_sent and member in announced:
+            announced[member] = store.durable_position
 
     def _save(self) -> None:
         """Write the new marks to the store, without counting these writes as news."""

@@ -57,7 +57,8 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
    have forgotten votes and entries (``groups.py``). For the same reason, a leader resets a
    follower's match index whenever the connection to it closes. While the replica fetches records,
    it passes requests to the other owners. A node that starts from a copy of its data directory
-   does not vote until all other owners have confirmed that the copy is current.
+   does not vote until all other owners have confirmed that the copy is current. Each voter can
+   reveal that a leader's disk has lost its term, so that the leader does not use the term again.
    Traces: ``disk_is_rolled_back``, ``leader_returns_with_new_disk``, ``data_directory_is_copied``.
 
 4. **All owners together can elect a leader without a majority of voting replicas.** Otherwise the

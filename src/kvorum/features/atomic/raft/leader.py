@@ -484,7 +484,7 @@ class RaftLeader:
         )
         for owner in self._owners:
             if owner != self._me:
-                self.groups.env.send(owner, request)
+                self.groups.request_vote(owner, request)
         self.record_vote(self._me, log.is_voting, log.is_only_behind)
 
     def on_vote(self, member: int, vote: RequestVoteResponse) -> None:
