@@ -305,10 +305,13 @@ def test_last_write_wins_merge_obeys_the_merge_laws(
     first: bytes, second: bytes, three: bytes
 ) -> None:
     by_dot = {encoded[:16]: lww_record(encoded) for encoded in (first, second, three)}
-    a, b, c = (by_dot[encoded[:16]] for encoded in (first, second, three))
-    assert merge(a, b) == merge(b, a)
-    assert merge(a, merge(b, c)) == merge(merge(a, b), c)
-    assert merge(a, a) == a
+    distinct = [by_dot[encoded[:16]] for encoded in (first, second, three)]
+    # After the rollback of a disk, different writes can have the same dot and clock.
+    tied = [lww_record(first[:24] + encoded[24:]) for encoded in (first, second, three)]
+    for a, b, c in (distinct, tied):
+        assert merge(a, b) == merge(b, a)
+        assert merge(a, merge(b, c)) == merge(merge(a, b), c)
+        assert merge(a, a) == a
 
 
 @given(records, st.sampled_from([0, 1_999, 2_000, 2_001]))

@@ -72,7 +72,10 @@ def merge(left: bytes, right: bytes) -> bytes:
         return left
     if left[1] & LWW or right[1] & LWW:
         if order_of(left) == order_of(right):
-            return right if left[1] & HAS_TOMBSTONE else left
+            if (left[1] ^ right[1]) & HAS_TOMBSTONE:
+                return right if left[1] & HAS_TOMBSTONE else left
+            # Two writes share a dot only if a disk was rolled back. Replicas must still converge.
+            return max(left, right)
         return left if order_of(left) > order_of(right) else right
     left_seen, right_seen = dot_set_of(left), dot_set_of(right)
     left_values, right_values = values_by_dot(left), values_by_dot(right)

@@ -7,6 +7,7 @@ of the key is preserved in the stored record.
 
 from kvorum.model.records.merge import lacks_data, merge
 from kvorum.model.records.record import EXPIRES, LWW, record_flags, supersedes_at
+from kvorum.model.records.record import HEAD_BYTES as RECORD_HEAD_BYTES
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
     NO_LOCAL_DOT,
@@ -15,6 +16,7 @@ from kvorum.model.records.stored_record import (
     record_offset,
     with_local_dot,
 )
+from kvorum.model.records.version_vector import DOT_BYTES
 from kvorum.protocol.replicas.due_index import RETIRE
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -93,25 +95,34 @@ class Merger:
             if merged != held:
                 self._records.write(key, held, merged)
             return
-        if supersedes_at(copy, offset, held, offset) and not _differ_in_expiry(held, copy, offset):
+        if supersedes_at(copy, offset, held, offset) and not _is_tie(held, copy, offset):
             stored = copy if own == NO_LOCAL_DOT else with_local_dot(copy, own)
             self._records.write(key, held, stored)
             return
-        if supersedes_at(held, offset, copy, offset) and not _differ_in_expiry(held, copy, offset):
+        if supersedes_at(held, offset, copy, offset) and not _is_tie(held, copy, offset):
             if record_flags(copy, offset) & LWW:
                 self._env.counters.lww_dropped += 1
             return
         self._env.counters.replica_merges += 1
         merged = merge(held[offset:], copy[offset:])
-        self._records.write(key, held, held[:offset] + merged)
+        if merged != held[offset:]:
+            self._records.write(key, held, held[:offset] + merged)
 
 
-def _differ_in_expiry(held: bytes, copy: bytes, offset: int) -> bool:
-    """Return whether two different records with an expiry have seen the same writes."""
+def _is_tie(held: bytes, copy: bytes, offset: int) -> bool:
+    """Return whether two different records have seen the same writes.
+
+    Replicas that only replaced such records would swap them forever.
+    """
+    flags = record_flags(held, offset) | record_flags(copy, offset)
+    if flags & LWW:
+        # A Raft leader whose disk was rolled back may have given one dot to two writes.
+        dot_at = offset + RECORD_HEAD_BYTES
+        return held[dot_at : dot_at + DOT_BYTES] == copy[dot_at : dot_at + DOT_BYTES]
     # Compatibility with data of 0.4.0: its merges of concurrent changes of a set or map kept either
-    # expiry of an element. Replicas that only replaced such records could swap them forever.
+    # expiry of an element.
     return (
-        (record_flags(held, offset) | record_flags(copy, offset)) & (EXPIRES | LWW) == EXPIRES
+        flags & EXPIRES != 0
         and supersedes_at(held, offset, copy, offset)
         and supersedes_at(copy, offset, held, offset)
     )
