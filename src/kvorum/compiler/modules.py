@@ -37,7 +37,7 @@ COMPILED: Final = {
     "client/ops": "bulk_window multi_request request_state requests",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
-    " description_fences dynamodb_storage prefetch replica_reads requests"
+    " description_fences dynamodb_storage failover_puts prefetch replica_reads requests"
     " change_feed change_feed_start change_reader",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
     " leader log open_checks primary_region replaced_records retention saved_put_ids terms"

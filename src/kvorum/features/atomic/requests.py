@@ -51,6 +51,7 @@ from kvorum.features.atomic.dynamodb_storage import (
     oldest_undo_cut,
     unlock_due_at,
 )
+from kvorum.features.atomic.failover_puts import FailoverPuts
 from kvorum.features.atomic.forgotten_puts import may_be_forgotten
 from kvorum.features.atomic.full_disks import is_housekeeping
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
@@ -251,6 +252,7 @@ class AtomicRequests(TableKind):
         "cuts",
         "elections",
         "env",
+        "failover_puts",
         "feeds",
         "fences",
         "groups",
@@ -284,6 +286,7 @@ class AtomicRequests(TableKind):
         self._turns = KeyTurns()
         self.fences = DescriptionFences(core)
         self.cuts = CutGuard(core)
+        self.failover_puts = FailoverPuts(core)
         self.in_flight = 0
         core.due_work.add_handler(EXPIRE, self._on_expired)
 
@@ -535,7 +538,7 @@ class AtomicRequests(TableKind):
             if put is None:
                 request.record = record
                 leader.wait_for_commit(request, False, leader.check_of(request.key))
-            elif not self._handle_duplicate(request, put, leader):
+            elif not self._handle_duplicate(request, put, record, leader):
                 self._write(request, put, record, leader)
         except CorruptRecord:
             if self.transfer.on_corrupt_record(leader.log):
@@ -696,6 +699,7 @@ class AtomicRequests(TableKind):
 
     @override
     def schedule_checks(self, key: bytes, held: bytes | None, stored: bytes) -> None:
+        self.failover_puts.on_record(key, stored)
         table = self._table(table_id_of(key))
         if is_index_entry(table, stored):
             self._core.records.due.add(CONFIRM, confirmation_time(self.env.wall), key)
@@ -760,7 +764,7 @@ class AtomicRequests(TableKind):
         return next_record_index(record, minimum)
 
     def _handle_duplicate(
-        self, request: AtomicRequest, put: PutRequest, leader: RaftLeader
+        self, request: AtomicRequest, put: PutRequest, record: bytes, leader: RaftLeader
     ) -> bool:
         """Handle a put that is, or might be, a retry of an earlier write.
 
@@ -800,7 +804,9 @@ class AtomicRequests(TableKind):
             self.env.counters.retries_expired += 1
             self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
             return True
-        if put.first_sent - window <= log.put_ids_since and may_be_forgotten(self._core, log, put):
+        if (
+            put.first_sent - window <= log.put_ids_since and may_be_forgotten(self._core, log, put)
+        ) or (record and self.failover_puts.may_include(put)):
             self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
         return False

@@ -111,11 +111,16 @@ def is_fencing_refusal(text: str) -> bool:
 def removal_text(topology: Topology, region: str) -> str:
     """Return a phrase that says which regions declared ``region`` lost, and when."""
     text = f"{GIVEN_UP} by {regions_text(topology.regions)}"
+    wall = removal_time(topology, region)
+    return f"{text} at {_time_text(wall)}" if wall else text
+
+
+def removal_time(topology: Topology, region: str) -> int:
+    """Return when a region was declared lost, or 0 if the history does not reach back so far."""
     for note in reversed(topology.history):
         if removal_note(region) in note.why.split("; "):
-            return f"{text} at {_time_text(note.at)}"
-    # The time is unknown, because the topology history no longer reaches back to the declaration.
-    return text
+            return note.at
+    return 0
 
 
 def _time_text(wall: int) -> str:
