@@ -34,6 +34,7 @@ RELEASE_NAMES = (
     "0.6.0",
     "0.7.0",
     "0.8.0",
+    "0.9.0",
 )
 # The releases whose nodes and clients work with current nodes.
 SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.8.0") :]
