@@ -182,7 +182,8 @@ def test_retried_transaction_commits_although_its_locks_outlast_one_deadline(clu
     puts = [{"Put": {"TableName": "items", "Item": item}} for item in new_items(30)]
     request = {"ClientRequestToken": "once", "TransactItems": [*puts, {"ConditionCheck": check}]}
     cluster.begin_write(cluster.outsider, ("TransactWriteItems", request, "first"))
-    cluster.play("pass 5s")
+    cluster.play("pass 9s")
+    assert len(cluster.responses) == 1, "the retry would overlap the first attempt"
     cluster.dynamodb.put(cluster.leader, "k", n={"N": "1"})
     cluster.begin_write(cluster.outsider, ("TransactWriteItems", request, "second"))
     cluster.play("pass 9s")
