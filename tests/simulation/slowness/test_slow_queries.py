@@ -96,6 +96,7 @@ CASES = {
     "ReplicaReadResponse": Case(
         "ReplicaReadQuery", {"results": [bytes(REPLICA_READ_BYTES.value), VALUE]}
     ),
+    "ReplicationDone": Case("ReplicationQuery", fallback_in="replication_wait.py"),
     "SavedIdsResponse": Case("SavedIdsQuery", {"ids": bytes(PAIR_BYTES * PUT_IDS_PER_ROW.value)}),
     "Stamp": Case("StampQuery"),
     "TablesUpdated": Case(
