@@ -74,11 +74,13 @@ def node(image: Path, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes],
     topology = tmp_path / "topology.json"
     result = kvorum("init", str(topology), "--node", f"a=127.0.0.1:{port}")
     assert result.code == 0, result
+    assert kvorum("secure", "init", str(tmp_path / "cluster.pem")).code == 0
     words = json.loads(texts_of("ENTRYPOINT")[0])
     run = documented_run()
     words += run[run.index("kvorum") + 1 :]
     replacements = {
         "/etc/kvorum/topology.json": str(topology),
+        "/etc/kvorum/cluster.pem": str(tmp_path / "cluster.pem"),
         ADMIN: admin,
         "/var/lib/kvorum/a": str(tmp_path / "a"),
     }
@@ -131,10 +133,11 @@ def test_container_image_matches_its_documentation() -> None:
     run = documented_run()
     mounts = [run[at + 1].split(":") for at, word in enumerate(run) if word == "--volume"]
     (data,) = json.loads(texts_of("VOLUME")[0])
-    topology, volume = mounts
+    files, volume = mounts
     entry = json.loads(texts_of("ENTRYPOINT")[0])
-    assert topology[1] == entry[entry.index("--topology") + 1]
-    assert topology[2] == "ro"
+    assert entry[entry.index("--topology") + 1] == f"{files[1]}/topology.json"
+    assert run[run.index("--secure") + 1] == f"{files[1]}/cluster.pem"
+    assert files[2] == "ro,U"
     assert volume[1] == data
     assert run[run.index("--data") + 1].startswith(f"{data}/")
     (user,) = [json.loads(text) for text in texts_of("RUN") if "useradd" in text]

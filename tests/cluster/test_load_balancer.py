@@ -86,6 +86,7 @@ def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stoppi
 ):
     keys, file = new_cluster(), tmp_path / "cluster.pem"
     file.write_bytes(keys.encode())
+    file.chmod(0o600)
     (tmp_path / "ca.pem").write_text(pem_of(keys.trusted))
     with chdir(tmp_path):
         assert kvorum("secure", "balancer", "--host", "127.0.0.1").code == 0

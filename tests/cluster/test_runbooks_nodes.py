@@ -194,8 +194,7 @@ def test_survivors_of_a_power_loss_are_backed_up_and_continue_alone(site: Site) 
             return any(client.status(name).partitions_behind for name in "ab")
 
     assert is_catching_up()
-    confirmed = {"--lost": "--lost --yes"}
-    site.follow("failures.md", "A machine does not return after a power loss", confirmed)
+    site.follow("failures.md", "A machine does not return after a power loss")
     wait_until(lambda: not is_catching_up(), "a and b are still catching up", TIMEOUT_SECONDS)
 
     for name in TABLES:

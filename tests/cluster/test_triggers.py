@@ -194,6 +194,7 @@ def test_idle_trigger_does_not_poll_a_stream_until_the_next_write(client, dynamo
         return source.read(1) == operations == []
 
     monkeypatch.setattr(dynamodb_stream, "DynamoRequest", request_of)
+    source.is_endless = True  # As in a trigger that runs without --until-idle.
     assert source.acquire("")
     try:
         wait_until(reads_without_polling, "the trigger keeps polling")

@@ -268,6 +268,6 @@ class HttpWatcher(Watcher):
             name: value
             for name, value in fields.items()
             if value in ("", [], {})
-            or (value is False and name != "sloppy")
+            or (value is False and name not in ("sloppy", "replace"))
             or self._keeps(call, name)
         }

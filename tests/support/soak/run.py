@@ -192,9 +192,8 @@ class Soak:
         with secure_cluster(self._folder / "restored", 3, self._cluster_file) as cluster:
             at = datetime.fromtimestamp(moment, UTC).isoformat()
             owner = {"KVORUM_NODES": ",".join(cluster.addresses), "KVORUM_SECURE": cluster.secure}
-            subprocess.run(
-                [*KVORUM, "restore", bucket, "--at", at], env=os.environ | owner, check=True
-            )
+            restore = [*KVORUM, "restore", bucket, "--at", at, "--keep-keys"]
+            subprocess.run(restore, env=os.environ | owner, check=True)
             with closing(Connections(cluster, key)) as api:
                 self._journal.report("restore", differences(contents, self._read_tables(api)))
         self._journal.say(f"compared {len(contents)} restored records and index entries")
