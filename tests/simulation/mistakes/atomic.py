@@ -65,7 +65,7 @@ def responds_before_the_entry_is_committed(patch: Patch) -> None:
 
 @caught_by("not atomic", draw=draw_atomic)
 def ignores_duplicate_put_ids(patch: Patch) -> None:
-    patch.setattr(AtomicRequests, "_handle_duplicate", lambda self, request, put, leader: False)
+    patch.setattr(AtomicRequests, "_handle_duplicate", lambda *arguments: False)
 
 
 @caught_by("not atomic", 9, draw_atomic)

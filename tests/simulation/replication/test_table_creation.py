@@ -12,6 +12,7 @@ import kvorum
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import NO_TABLE, TableSettings
+from kvorum.protocol.tables.name_claims import NameVote
 from kvorum.protocol.tables.table_voters import TableVoters
 from kvorum.testing import Cluster
 from kvorum.wire.messages import Message
@@ -258,6 +259,7 @@ def lost_tables(seed):
 def test_no_table_is_lost_to_an_earlier_drop_unless_a_minority_may_create_it(monkeypatch):
     assert not any(map(lost_tables, range(1, 9)))
     monkeypatch.setattr(TableVoters, "are_majority", lambda self, members, with_me=True: True)
+    monkeypatch.setattr(NameVote, "winner", property(lambda vote: vote.claim))
     assert any(map(lost_tables, range(1, 9)))
 
 
