@@ -113,12 +113,16 @@ class LateResponses:
         failures = put.failures
         if not put.to_owner and failures.refusal is None:
             return True  # Even the same node would now forward the put to another owner.
+        # A responsive node that has forwarded the put may be waiting for an unreachable owner.
+        may_never_respond = connection.is_overdue(now) or not put.to_owner
         for other in self._routes.candidates(put):
             if other is connection:
                 continue
             if other.is_healthy(now) and (other not in failures.tried or failures.refusal is None):
                 return True
-            if failures.offers.get(other) and other.ready and connection.is_overdue(now):
+            if failures.offers.get(other) and other.ready and may_never_respond:
                 return True  # That node has offered a partial read.
+            if other in failures.timed_out and other.is_healthy(now) and connection.is_overdue(now):
+                return True  # That node has not refused the put, and is reachable again.
         # The client may have to connect to another region first.
         return len(self._routes.remote_members) > 0 and failures.refusal is None

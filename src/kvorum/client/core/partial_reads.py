@@ -114,10 +114,14 @@ class PartialReads:
         routes, failures = self._routes, request.failures
         if 2 * now >= request.submitted_at + request.deadline:
             return False  # Keep half of the timeout for the partial read.
+        owners = routes.owner_set(request)
         for other in routes.candidates(request):
-            has_refused = other in failures.offers or (
-                other in failures.tried and other not in failures.timed_out
+            # A node does not forward a put again while its first attempt is unanswered
+            # (``protocol/requests/forward.py``), so after a timeout only an owner can serve it.
+            may_retry = other in failures.timed_out and (
+                other.member in owners or not request.is_write
             )
+            has_refused = other in failures.offers or (other in failures.tried and not may_retry)
             is_usable = other.ready and not (other.is_fenced or is_silent(other, now))
             if is_usable and not has_refused and other.member not in routes.remote_members:
                 return True
