@@ -92,13 +92,43 @@ def test_put_leaves_a_silent_node_for_a_reconnected_one_on_which_it_had_timed_ou
     assert cluster.now - began < outage_us + PROMPT_US
 
 
-def test_sloppy_get_does_not_wait_for_the_silent_node_that_took_a_hinted_write(cluster, client):
-    table, links = client.table("default"), Links(cluster)
+def stall_the_node_with_a_hinted_write(cluster, client, stall_us):
+    """Return a key whose last write the owners lack, although the client reaches all nodes."""
+    table, network = client.table("default"), cluster._world.network
     key = key_owned_by(cluster, client, "bcd")
-    links.keep_only("ac", "ae")
+    table.set(key, b"old")
+    Links(cluster).keep_only("ae", "bc", "bd", "cd")
     cluster.sleep(2)
-    assert table.put(key, b"new", retry=True).coordinator == cluster._machine("c").member
-    links.keep_only("ae")
-    began = cluster.now
-    table.get(key, sloppy=True)
-    assert cluster.now - began < PROMPT_US
+    coordinator = table.set(key, b"new").coordinator
+    owners = [cluster._machine(name).member for name in "bcd"]
+    network.heal([path for one in owners for path in ((FIRST_CLIENT, one), (one, FIRST_CLIENT))])
+    for _ in range(10):  # The client notices that the owners respond again.
+        cluster.sleep(0.1)
+        table.get_many([f"other {number}" for number in range(10)], sloppy=True)
+    (name,) = [name for name in "ae" if cluster._machine(name).member == coordinator]
+    cluster.pause(name, at_once=True)
+    cluster._world.schedule.after(stall_us, cluster._machine(name).resume)
+    return key
+
+
+def test_sloppy_get_reads_its_own_hinted_write_from_a_slow_node(cluster, client):
+    key = stall_the_node_with_a_hinted_write(cluster, client, 50_000)
+    assert b"new" in client.table("default").get(key, sloppy=True).values
+
+
+def test_sloppy_get_that_misses_its_own_hinted_write_has_a_flag(cluster, client):
+    key = stall_the_node_with_a_hinted_write(cluster, client, 300_000)
+    found = client.table("default").get(key, sloppy=True)
+    assert b"new" in found.values or found.may_miss_acknowledged
+
+
+def test_sloppy_update_with_a_read_quorum_merges_its_own_hinted_write(cluster, client):
+    key = stall_the_node_with_a_hinted_write(cluster, client, 300_000)
+    merged = []
+
+    def merge(values):
+        merged.extend(values)
+        return b"merged"
+
+    client.table("default").update(key, merge, r=2, sloppy=True)
+    assert b"new" in merged

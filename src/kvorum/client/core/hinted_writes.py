@@ -73,10 +73,9 @@ class HintedWrites:
         """Return whether no other node may serve a read.
 
         The get before a write is never bound, because other nodes can still take the write.
-        Neither is a get with ``sloppy=True``, whose caller prefers an outdated result to waiting.
         """
         write = self._write_for(read)
-        if write is None or (isinstance(read, Get) and (read.flags != 0 or read.sloppy == 1)):
+        if write is None or (isinstance(read, Get) and read.flags != 0):
             return False
         return (in_outage or not write[2]) and self.holder_for(read, now) is connection
 
