@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import kvorum
-from benchmarks.slow_link.shaped_link import FAR, NEAR, ShapedLink, shaped_link
+from benchmarks.slow_link.shaped_link import FAR, NEAR, SECOND_NEAR, ShapedLink, shaped_link
 
 KVORUM: Final = [sys.executable, "-m", "kvorum"]
 # The data takes about this long to cross the link, within the bounds below.
@@ -68,6 +68,8 @@ class Site:
     def create(self, near: str, far: str, are_regions: bool = False) -> kvorum.Client:
         """Start a cluster with one node for each letter, and return a client."""
         self.hosts = dict.fromkeys(near, NEAR) | dict.fromkeys(far, FAR)
+        if len(near) == 2:  # On one machine, they would refuse writes without the far node.
+            self.hosts[near[1]] = SECOND_NEAR
         regions = {NEAR: ",region=near", FAR: ",region=far"} if are_regions else {}
         nodes = [
             f"--node={one}={self.address(one)}{regions.get(host, '')}"
@@ -90,7 +92,8 @@ class Site:
         if name == "a":
             words.append(f"--dynamodb={self.hosts[name]}:{DYNAMODB_PORT}")
         with (self.folder / f"{name}.log").open("ab") as log:
-            command = [*self.link.prefixes[self.hosts[name]], *KVORUM, *words]
+            side = FAR if self.hosts[name] == FAR else NEAR
+            command = [*self.link.prefixes[side], *KVORUM, *words]
             self._nodes[name] = node = subprocess.Popen(command, stdout=log, stderr=log)
         self._stack.enter_context(node)
         self._stack.callback(node.kill)

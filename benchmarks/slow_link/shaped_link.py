@@ -9,6 +9,7 @@ from typing import Final
 
 NEAR: Final = "10.0.0.1"
 FAR: Final = "10.0.0.2"
+SECOND_NEAR: Final = "10.0.0.3"  # Nodes take this address for another machine on the near side.
 # The link counts as idle if it carries less than this in a second, as gossip and probes do.
 IDLE_BYTES: Final = 40_000
 DRAIN_SECONDS_MAX: Final = 30
@@ -27,8 +28,9 @@ class ShapedLink:
         _run([], f"ip link add wan type veth peer name wan netns {far_pid}")
         for address, prefix in self.prefixes.items():
             _run(prefix, "ip link set lo up")
-            _run(prefix, f"ip address add {address}/30 dev wan")
+            _run(prefix, f"ip address add {address}/29 dev wan")
             _run(prefix, "ip link set wan gso_max_segs 1 up")
+        _run([], f"ip address add {SECOND_NEAR}/29 dev wan")
 
     def limit(self, mbit: float) -> None:
         """Limit each direction, with a queue of 100 ms that drops packets when it is full."""
