@@ -274,7 +274,8 @@ class Exemption(Enum):
     # Known faults.
 
     # A row that a bare engine hides in the engine tests. In simulations, a wrong hint or Raft log
-    # entry that neither a scrub nor a restart has found.
+    # entry that neither a scrub nor a restart has found, or a wrong record on a node whose stored
+    # Merkle leaves were damaged too.
     UNNOTICED_DAMAGE = KnownFault(
         "an engine without page checksums can hide a row",
         "limitations.md#after-several-faults-at-once",

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key, table_id_of
-from kvorum.model.keyspace import SPACE_GENERATIONS
+from kvorum.model.keyspace import KEY_SUMMARY, SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
 from kvorum.model.records.merge import dot_set_of, lacks_data, values_by_dot
@@ -31,7 +31,9 @@ from kvorum.simulator.checks.replicas.merge_laws import MergeLaws
 from kvorum.simulator.checks.replicas.node_invariants import check_memory_bounds, check_not_stuck
 from kvorum.simulator.checks.requests.outcomes import OutcomeObserver
 from kvorum.simulator.checks.requests.write_order import WriteOrderChecker
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.ledger import STORE, SYNCED, Cause, Loss
+from kvorum.storage.summary import BEYOND_SUMMARY
 from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
@@ -113,11 +115,11 @@ class History(OutcomeObserver):
                 old, is_misled = self._replaced_row(process, key), process.may_misread(key)
                 put(key, stored)
                 before = record_of(old) if old else b""
-                check = partial(self._on_record, process, key, before, record_of(stored))
                 if is_misled:
+                    check = partial(self._on_misled_write, process, key, before, record_of(stored))
                     process.unchecked_writes.setdefault(key, []).append(check)
                 else:
-                    check()
+                    self._on_record(process, key, before, record_of(stored))
             elif key[0] == 2:
                 old = self._replaced_row(process, key)
                 put(key, stored)
@@ -471,6 +473,19 @@ class History(OutcomeObserver):
             process.machine.note_lost_record(key)
             return None
         return old
+
+    def _on_misled_write(self, process: "Process", key: bytes, old: bytes, record: bytes) -> None:
+        """Check a write that rests on a wrong row, which the node has not noticed.
+
+        A node that has lost its stored Merkle leaves too computes them from the wrong row, and so
+        has no evidence against it.
+        """
+        if old and not supersedes(record, old):
+            lacks_leaves = process.machine.has_damaged(KEY_SUMMARY, BEYOND_SUMMARY)
+            if self._world.exemptions.use(Exemption.UNNOTICED_DAMAGE.when(lacks_leaves)):
+                process.machine.note_lost_record(key)
+                old = b""
+        self._on_record(process, key, old, record)
 
     def _on_record(
         self, process: "Process", key: bytes, old: bytes, record: bytes, note: str = ""
