@@ -59,6 +59,7 @@ OTHER_WORKLOADS = {
     draw_feeds: (
         "raft_log_bytes save_after_entries tracked_tables_max append_bytes_max retention_us "
         "retained_changes_bytes history_page_entries history_page_bytes changes_page_bytes"
+        " put_ids_per_row"
     ),
     draw_continuous: "retained_wal_bytes wal_page_bytes backup_page_rows expired_data_grace_us",
     draw_backup: "restore_run_records",

@@ -111,6 +111,7 @@ class SavedPutIds:
         """Remember and store the ids of committed entries."""
         new = [pair for pair in pairs if pair[0] not in self.index_by_id]
         self.index_by_id.update(new)
+        PUT_IDS_PER_ROW.note(len(new) > PUT_IDS_PER_ROW.value)
         for start in range(0, len(new), PUT_IDS_PER_ROW.value):
             part = new[start : start + PUT_IDS_PER_ROW.value]
             encoded = b"".join([put_id + index.to_bytes(8, "little") for put_id, index in part])
