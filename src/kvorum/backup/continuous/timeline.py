@@ -283,7 +283,7 @@ class Timeline:
         file, number, last = start.file, start.number, None
         for span in self.spans:
             verdict, base = span.verdict, span.verdict.base
-            # Files are compared too, because a service that cannot resume numbers its points anew.
+            # Files are compared too, because a service that cannot resume renumbers its points.
             if (
                 base is not None
                 and base.first_file <= file
