@@ -19,6 +19,7 @@ RECORD_BYTES: Final = (32 << 20) + (1 << 20)
 # The largest gossip update, which contains the settings of one table, must fit into a message.
 GOSSIP_BYTES_MIN: Final = 300
 VALUE_BYTES_LIMIT: Final = 256 << 20  # The highest allowed ``value_bytes_max``.
+ROCKSDB_CACHE_BYTES: Final = 64 << 20
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -95,6 +96,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     # The storage engine.
     engine: str = ""
     engine_url: str = ""
+    rocksdb_cache_bytes: int = ROCKSDB_CACHE_BYTES
     disk_encryption: str = ""
 
     # The origin of web pages that may call the DynamoDB API from a browser.
@@ -288,6 +290,10 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Disk space that new data may not use, for all nodes on a file system together. With "
             "0, it follows from the size of the disk, and includes the space for RocksDB's "
             "compactions."
+        ),
+        "rocksdb_cache_bytes": (
+            "Memory in which RocksDB keeps the blocks that it has recently read and decompressed. "
+            "A read of any other block costs more CPU time, even if it is in the page cache."
         ),
         "flush_bytes": (
             "Amount of buffered writes that triggers a flush to the storage engine. The "

@@ -447,6 +447,7 @@ def _open(
     config: NodeConfig,
     tolerates_damage: bool = True,
 ) -> Store:
+    engine.limit_cache(config.rocksdb_cache_bytes)
     return open_store(
         folder,
         engine,

@@ -14,6 +14,7 @@ import rocksdict
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.engines import compaction_space, rocksdb, rocksdb_blocks
 from kvorum.storage.engines.rocksdb import RocksdbEngine
+from kvorum.storage.engines.rocksdb_tuning import database_options, family_options, new_cache
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
 from tests.support.requirements import requires
@@ -27,6 +28,10 @@ def engine(tmp_path):
     with closing(RocksdbEngine(str(tmp_path))) as engine:
         engine.commit([], [], ROWS)
         yield engine
+
+
+def default_options():
+    return family_options(rocksdb.COMPACTION_RUNS, new_cache())
 
 
 def compact(engine, is_requested=True):
@@ -138,13 +143,14 @@ def test_engine_can_be_closed_during_a_compaction(engine, tmp_path, monkeypatch)
 
 def test_stalled_write_waits_in_python_so_that_reads_continue(tmp_path, monkeypatch):
     """If the write waited inside RocksDB, it would hold the GIL, and this test would hang."""
-    options = rocksdb._options(rocksdb.COMPACTION_RUNS)
+    options = default_options()
     options.set_level_zero_file_num_compaction_trigger(2)
     options.set_level_zero_slowdown_writes_trigger(2)
     options.set_level_zero_stop_writes_trigger(2)
-    threads = rocksdict.Env()
-    options.set_env(threads)
-    monkeypatch.setattr(rocksdb, "_options", lambda _: options)
+    threads, database = rocksdict.Env(), database_options()
+    database.set_env(threads)
+    monkeypatch.setattr(rocksdb, "database_options", lambda: database)
+    monkeypatch.setattr(rocksdb, "family_options", lambda *_: options)
     read_meanwhile = []
 
     def pause(seconds):
@@ -170,8 +176,8 @@ def test_stalled_write_waits_in_python_so_that_reads_continue(tmp_path, monkeypa
 def test_files_can_move_between_leveled_and_universal_compaction(tmp_path, monkeypatch):
     """Earlier releases use leveled compaction, before an upgrade and after a rollback."""
     leveled = rocksdict.Options(raw_mode=True)
-    for number, options in enumerate((leveled, rocksdb._options(rocksdb.COMPACTION_RUNS), leveled)):
-        monkeypatch.setattr(rocksdb, "_options", lambda _, options=options: options)
+    for number, options in enumerate((leveled, default_options(), leveled)):
+        monkeypatch.setattr(rocksdb, "family_options", lambda *_, options=options: options)
         with closing(RocksdbEngine(str(tmp_path))) as engine:
             engine.commit([], [], ROWS[number:1500:3])
             compact(engine)

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_BY_TABLE, SPACE_HINTS
-from kvorum.storage.engines import rocksdb, rocksdb_blocks
+from kvorum.storage.engines import rocksdb, rocksdb_blocks, rocksdb_tuning
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 
 LARGE = Random(0).randbytes(200_000)
@@ -20,22 +20,24 @@ def rows_of(table, count, value=b"small" * 10, seed=0):
     return sorted((SPACE_BY_TABLE + table * 8 + random.randbytes(24), value) for _ in range(count))
 
 
+def without_merges(*arguments):
+    options = rocksdb_tuning.family_options(*arguments)
+    options.set_disable_auto_compactions(True)
+    return options
+
+
 class Store:
     """An engine that keeps each sorted run, and counts the bytes that enter its block cache."""
 
     def __init__(self, folder, monkeypatch):
-        self._options = rocksdb._options
-        monkeypatch.setattr(rocksdb, "CACHE_BYTES", CACHE_BYTES)
+        self._counting = rocksdb_tuning.database_options()
+        self._counting.enable_statistics()
+        monkeypatch.setattr(rocksdb_tuning, "ROCKSDB_CACHE_BYTES", CACHE_BYTES)
         monkeypatch.setattr(rocksdb, "BUFFERED_BYTES_MAX", 0)
-        monkeypatch.setattr(rocksdb, "_options", self._counting_options)
+        monkeypatch.setattr(rocksdb, "database_options", lambda: self._counting)
+        monkeypatch.setattr(rocksdb, "family_options", without_merges)
         self._folder = str(folder)
         self.engine = RocksdbEngine(self._folder)
-
-    def _counting_options(self, compaction_runs):
-        self._counting = self._options(compaction_runs)
-        self._counting.enable_statistics()
-        self._counting.set_disable_auto_compactions(True)
-        return self._counting
 
     def add_run(self, rows):
         self.engine.commit([], [], rows)
