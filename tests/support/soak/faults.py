@@ -28,8 +28,9 @@ SURVIVOR = "a"
 HOST = "127.0.0.1"
 PARTITIONS = 64
 SETTINGS = (
-    # With the default size, the write buffer and the log would grow for most of an hour.
-    "flush_bytes = 1_048_576\nrefills_per_day_max = 1000\n"
+    # With the default sizes, the write buffer, the log and the cache would grow for most of an
+    # hour, which the check of growth could not tell from a leak.
+    "flush_bytes = 1_048_576\nrocksdb_cache_bytes = 1_048_576\nrefills_per_day_max = 1000\n"
 )
 # All exceed the tolerated clock skew, and the last one also exceeds the retention of changes.
 CLOCK_ERRORS_SECONDS = (30, 3600, 25 * 3600)
