@@ -210,7 +210,7 @@ def check_data_options(data: Path | None, engine: str) -> None:
         return
     try:
         if not has_data(data):
-            find_engine(engine or default_engine())
+            find_engine(engine or _engine_without_identity(data))
             return
         if engine == VOLATILE:
             raise _ignored_data_error(data)
@@ -219,7 +219,7 @@ def check_data_options(data: Path | None, engine: str) -> None:
             contextlib.suppress(DirectoryDamaged),  # The node may be able to repair it.
             contextlib.closing(DiskFolder(str(data / STORE_FOLDER))) as folder,
         ):
-            _choose_engine(data, folder, engine, "")
+            find_engine(_choose_engine(data, folder, engine, read_damage_report(folder).engine))
     except (StorageError, OSError) as error:
         raise cannot_use(data, error) from error
 
@@ -397,12 +397,7 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str, replaced: str) -
     """
     identity = read_identity(folder)
     if identity is None:
-        # If an engine's files exist, the store's folder may only be unmounted. Opening that engine
-        # detects this, whereas another engine would start empty beside the data.
-        present = [
-            name for name in BUILT_IN if any(map(Path.is_file, engine_folder(data, name).glob("*")))
-        ]
-        return wanted or replaced or (present[0] if present else default_engine())
+        return wanted or replaced or _engine_without_identity(data)
     if wanted and wanted != identity.engine:
         raise SettingsInvalid(
             f"{data} has its data in the engine {identity.engine}, not {wanted}. To keep using "
@@ -410,6 +405,15 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str, replaced: str) -
             f"run `kvorum migrate-engine {data} --to {wanted}`"
         )
     return identity.engine
+
+
+def _engine_without_identity(data: Path) -> str:
+    # If an engine's files exist, the store's folder may only be unmounted. Opening that engine
+    # detects this, whereas another engine would start empty beside the data.
+    for name in BUILT_IN:
+        if any(map(Path.is_file, engine_folder(data, name).glob("*"))):
+            return name
+    return default_engine()
 
 
 def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
