@@ -21,6 +21,7 @@ QUICK = {
     "test_cluster_page_outages.py",
     "test_data_editors.py",
     "test_data_navigation.py",
+    "test_default_engine.py",
     "test_dynamodb_commands.py",
     "test_dynamodb_node_setups.py",
     "test_dynamodb_redirection.py",

@@ -35,7 +35,7 @@ from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.server.disk.atomic_write import write_atomically
 from kvorum.server.disk.datadir import has_data, holder_of
-from kvorum.server.disk.engine_registry import SUBSTITUTE, is_default_installed
+from kvorum.server.disk.engine_registry import SUBSTITUTE, package_problem
 from kvorum.server.signals import Terminal
 from kvorum.status.json_views import text_document
 
@@ -267,7 +267,7 @@ class LocalCluster:
         """Write the topology file, without starting any node.
 
         An empty ``engine`` leaves the choice to each node, except that new nodes use LMDB if the
-        default engine is not installed. ``ports`` has the extra ports of each node, in the order
+        default engine cannot be used. ``ports`` has the extra ports of each node, in the order
         of the members. ``secure`` is the cluster file for TLS, or empty for no TLS.
         """
         require_posix("Starting nodes")
@@ -302,7 +302,7 @@ class LocalCluster:
         command += self._options
         if self.engine:
             command += ["--engine", self.engine]
-        elif not is_default_installed() and not has_data(data):
+        elif not has_data(data) and package_problem():
             command += ["--engine", SUBSTITUTE]
         if self.engine != "memory":
             command += ["--data", str(data)]

@@ -1,6 +1,7 @@
 """Real node processes for tests of HTTP clients, programs in other languages, and performance."""
 
 import os
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -17,7 +18,11 @@ from kvorum.local.child_processes import LocalCluster, NodePorts, NodeProcess, f
 from kvorum.local.node_failure import NodeFailed
 from kvorum.model.cluster.topology import DEFAULT_N, ENTROPY_BYTES, Member, make_topology
 from kvorum.model.quorum import Durability
-from kvorum.server.disk.engine_registry import development_engine
+from kvorum.server.disk.engine_registry import (
+    development_engine,
+    package_problem,
+    substitute_notice,
+)
 
 ATTEMPTS: Final = 5
 C = TypeVar("C", bound=LocalCluster)
@@ -116,6 +121,9 @@ class Processes:
     """
 
     def __init__(self, nodes: int = 3, *, engine: str = "") -> None:
+        # A missing package is normal on some systems, but a broken one needs the user's attention.
+        if not engine and (problem := package_problem()) and problem.is_installed:
+            warnings.warn(substitute_notice(problem), RuntimeWarning, stacklevel=2)
         self._running = running(LocalCluster, nodes, engine or development_engine(), http=True)
         self._nodes_before: str | None = None
 

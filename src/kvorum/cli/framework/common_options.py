@@ -168,13 +168,10 @@ def engine_name(text: str) -> None:
 def note_substitute_engine() -> None:
     """Tell a user who has not chosen an engine if new nodes cannot get the default one."""
     # Imported here because most commands do not need the storage code.
-    from kvorum.server.disk.engine_registry import is_default_installed
+    from kvorum.server.disk.engine_registry import package_problem, substitute_notice
 
-    if not is_default_installed():
-        out.note(
-            "new nodes use LMDB, because rocksdict, the package of the default engine RocksDB, "
-            "is not installed. LMDB is fine for development, but cannot detect every disk fault"
-        )
+    if problem := package_problem():
+        out.note(substitute_notice(problem))
 
 
 EngineName = Annotated[

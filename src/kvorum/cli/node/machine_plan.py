@@ -24,7 +24,7 @@ from kvorum.model.cluster.node_names import number_of, numbered_name
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.server.disk.datadir import has_data
 from kvorum.server.disk.engine_choice import has_former_default
-from kvorum.server.disk.engine_registry import is_default_installed
+from kvorum.server.disk.engine_registry import package_problem
 from kvorum.server.disk.stored_node import stored_identity, stored_topologies
 
 # The default HTTP and admin ports are only ten apart. The HTTP ports that would reach the admin
@@ -238,10 +238,7 @@ class _Machine:
         if number not in self.folders and not options.engine and self._identities:
             sibling, identity = next(iter(self._identities.items()))
             # The option would count as a choice, and keep this node on LMDB for good.
-            if not (
-                has_former_default(self.folders[sibling], identity.engine)
-                and is_default_installed()
-            ):
+            if not has_former_default(self.folders[sibling], identity.engine) or package_problem():
                 words += ["--engine", identity.engine]
         for option, address in addresses.items():
             words += [option, str(address)]

@@ -12,8 +12,7 @@ Engines are imported on demand, because most of them depend on an optional packa
 from collections.abc import Callable
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
-from importlib.util import find_spec
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from kvorum.errors import SettingsInvalid
 from kvorum.storage.engine import Engine
@@ -31,25 +30,51 @@ BUILT_IN: Final = {
 }
 VOLATILE: Final = "memory"  # The engine of nodes that do not persist their data.
 DEFAULT: Final = "rocksdb"
-# The engine of the commands for development, on systems for which the default has no package.
+# The engine of the commands for development, on systems where the default cannot be used.
 SUBSTITUTE: Final = "lmdb"
 
 
-def is_default_installed() -> bool:
-    """Return whether RocksDB is available. pip omits its package where that has no wheel."""
-    return find_spec(BUILT_IN[DEFAULT][1]) is not None
+class PackageProblem(NamedTuple):
+    """Why the package of a built-in engine cannot be used."""
+
+    is_installed: bool
+    text: str  # A sentence that begins with the name of the package.
+    remedy: str
+
+
+def package_problem(name: str = DEFAULT) -> PackageProblem | None:
+    """Import the package of a built-in engine, and return why that has failed, if it has.
+
+    pip omits rocksdict where that has no wheel. An installed package can fail too, for example
+    because the system lacks a shared library, and only an import reveals that.
+    """
+    _, package, extra = BUILT_IN[name]
+    try:
+        import_module(package.lower())
+    except ImportError as error:
+        wanted = f"kvorum[{extra}]" if extra else package
+        if isinstance(error, ModuleNotFoundError) and error.name == package.lower():
+            remedy = f"install {wanted} into the environment of this node"
+            if name == DEFAULT:
+                remedy += ", which needs Python 3.11 to 3.14 with the GIL, on x86-64 or ARM64"
+            return PackageProblem(False, f"{package} is not installed", remedy)
+        return PackageProblem(
+            True,
+            f"{package} is installed, but cannot be loaded ({error})",
+            f"install or update the system library that this error names, or reinstall {wanted}",
+        )
+    return None
 
 
 def default_engine() -> str:
     """Return the engine for a new data directory for which the user has not chosen one.
 
-    Raises ``SettingsInvalid`` if it is not installed, because no other engine is equally safe.
+    Raises ``SettingsInvalid`` if it cannot be used, because no other engine is equally safe.
     """
-    if not is_default_installed():
+    if problem := package_problem():
         raise SettingsInvalid(
-            "a new data directory uses the engine rocksdb by default, but its package rocksdict "
-            "is not installed. Either install kvorum on a system for which rocksdict has a wheel "
-            "(Python 3.11 to 3.14 with the GIL, on x86-64 or ARM64), or pass --engine lmdb. LMDB "
+            f"a new data directory uses the engine {DEFAULT} by default. Its package "
+            f"{problem.text}: {problem.remedy}. Alternatively, pass --engine {SUBSTITUTE}. LMDB "
             "cannot detect every disk fault, and may then return outdated or deleted records"
         )
     return DEFAULT
@@ -57,7 +82,15 @@ def default_engine() -> str:
 
 def development_engine() -> str:
     """Return the engine for the new nodes of local clusters, which must run on every system."""
-    return DEFAULT if is_default_installed() else SUBSTITUTE
+    return SUBSTITUTE if package_problem() else DEFAULT
+
+
+def substitute_notice(problem: PackageProblem) -> str:
+    """Return the text that tells a user why `development_engine` is not the default one."""
+    return (
+        f"new nodes use LMDB instead of the default engine RocksDB, whose package {problem.text}. "
+        "LMDB is fine for development, but cannot detect every disk fault"
+    )
 
 
 def published() -> dict[str, EntryPoint]:
@@ -81,7 +114,7 @@ def check_name(name: str) -> None:
 def find_engine(name: str) -> type[Engine]:
     """Return the class of an engine.
 
-    Raises ``SettingsInvalid`` if the engine is unknown or not installed.
+    Raises ``SettingsInvalid`` if the engine is unknown, or its package cannot be imported.
     """
     try:
         check_name(name)
@@ -97,16 +130,13 @@ def find_engine(name: str) -> type[Engine]:
                 "storage engine class"
             )
         return engine_class
-    class_path, package, extra = BUILT_IN[name]
-    module, _, class_name = class_path.partition(":")
-    try:
-        return cast("type[Engine]", getattr(import_module(module), class_name))
-    except ImportError as error:
-        wanted = f"kvorum[{extra}]" if extra else package
+    if problem := package_problem(name):
         raise SettingsInvalid(
-            f"the engine {name} needs the package {package}, which cannot be imported ({error}): "
-            f"install {wanted} into the environment of this node"
-        ) from None
+            f"the engine {name} cannot be used, because its package {problem.text}: "
+            f"{problem.remedy}"
+        )
+    module, _, class_name = BUILT_IN[name][0].partition(":")
+    return cast("type[Engine]", getattr(import_module(module), class_name))
 
 
 def open_engine(name: str, folder: str, url: str) -> Engine:

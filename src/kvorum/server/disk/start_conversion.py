@@ -20,7 +20,7 @@ from kvorum.errors import NotNow
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.server.disk.engine_choice import has_former_default
 from kvorum.server.disk.engine_files import engine_bytes, remove_engine_files, remove_other_engines
-from kvorum.server.disk.engine_registry import DEFAULT, is_default_installed
+from kvorum.server.disk.engine_registry import DEFAULT, package_problem
 from kvorum.server.disk.folders import engine_folder
 from kvorum.server.disk.neighbor_stores import needed_for_earlier_moves, neighbor_sizes
 from kvorum.server.disk.store_conversion import CopyFailed, StoreConversion
@@ -122,8 +122,8 @@ class StartConversion:
             self._conversion.switch_to(DEFAULT)
 
     def _check_preconditions(self) -> None:
-        if not is_default_installed():
-            raise ConversionPostponed("the package rocksdict is not installed")
+        if problem := package_problem(DEFAULT):
+            raise ConversionPostponed(f"the package {problem.text}; {problem.remedy}")
         if read_damage_report(self._files).stage is not RepairStage.DONE:
             raise ConversionPostponed(DAMAGED)
         if read_clean_stop(self._files, self._identity) is None:

@@ -39,6 +39,7 @@ from tests.support.old_stores import (
     write_old_store,
 )
 from tests.support.requirements import requires
+from tests.support.unusable_packages import each_fault_of_rocksdict
 
 MEMBERS = tuple(Member(at + 1, name, "127.0.0.1", 7401 + at) for at, name in enumerate("abc"))
 TOPOLOGY = make_topology(MEMBERS[:1], 1, 16, bytes(ENTROPY_BYTES))
@@ -146,10 +147,13 @@ def test_store_is_converted_only_after_a_clean_stop(data):
     assert start_whole(data).identity.engine == "rocksdb"
 
 
-def test_store_stays_on_lmdb_without_the_package_of_rocksdb(data, monkeypatch):
+@each_fault_of_rocksdict
+def test_store_stays_on_lmdb_until_the_package_of_rocksdb_works(data, fault, tmp_path):
     write_old_store(data, TOPOLOGY, RECORDS)
-    monkeypatch.setattr(start_conversion, "is_default_installed", lambda: False)
-    assert_mentions(start_whole(data).conversion_obstacle, "rocksdict")
+    with pytest.MonkeyPatch.context() as patch:
+        terms = fault(patch, tmp_path)
+        assert_mentions(start_whole(data).conversion_obstacle, *terms)
+    assert start_whole(data).identity.engine == "rocksdb"
 
 
 def test_conversion_keeps_the_files_that_a_refill_has_archived(data):
