@@ -4,8 +4,9 @@ from random import Random
 
 import pytest
 
+from kvorum.storage.engines.compaction_space import file_bytes
 from tests.support.processes.cluster import running_cluster
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_for, wait_until
 
 MB = 1 << 20
 
@@ -38,3 +39,23 @@ def test_engine_shrinks_without_a_restart(engine, removal):
             assert [found.value for found in client.table("default").get_many(kept)] == [
                 *kept.values()
             ]
+
+
+@pytest.mark.parametrize("stop", ["stop", "kill"])
+def test_restarted_node_returns_the_space_of_overwritten_values(stop):
+    random, keys = Random(1), [str(number) for number in range(24)]
+    with running_cluster(1, "rocksdb", {"flush_bytes": 8 * MB}) as cluster:
+        with cluster.connect(timeout_seconds=60) as client:
+            for key in keys + keys[:9]:
+                client.table("default").set(key, value := random.randbytes(MB))
+        getattr(cluster.processes["a"], stop)()
+        cluster.start_again("a")
+        data = cluster.data_dir("a")
+
+        def has_shrunk():
+            size = file_bytes(str(data / "engine-rocksdb"), ".sst")[1]
+            return size + file_bytes(str(data / "store"), ".kvl")[1] < 1.2 * len(keys) * MB
+
+        wait_for("the return of the space", has_shrunk, 120)
+        with cluster.connect() as client:
+            assert client.table("default")[keys[8]] == value

@@ -55,6 +55,8 @@ KEY_BACKUP: Final = b"\x00backup"
 KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
 # The last ``RestorablePeriod`` that a continuous backup has reported (msgpack).
 KEY_BACKUP_RESTORABLE: Final = b"\x00backup-restorable"
+# The ``History`` of ``storage/compaction.py``: two sizes (u64 each) and a level (u8).
+KEY_COMPACTION: Final = b"\x00compaction"
 # A bitmap of the partitions of which this store has, at some time, held a complete copy.
 KEY_COMPLETE: Final = b"\x00complete"
 # This key is never stored. A node deletes it to find out whether its disk hangs.

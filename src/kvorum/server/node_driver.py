@@ -235,16 +235,20 @@ class NodeDriver:
         self.begin()
         job()
 
-    def repeat(self, seconds: float, check: Callable[[], None]) -> None:
+    def repeat(self, seconds: float | Callable[[], float], check: Callable[[], None]) -> None:
         """Call ``check`` at this interval until ``stop``, after which the store is closed."""
+
+        def schedule() -> None:
+            self.loop.call_later(seconds() if callable(seconds) else seconds, run)
 
         def run() -> None:
             if not self._is_stopped:
-                # Set the timer first, so that no error can end the checks.
-                self.loop.call_later(seconds, run)
-                check()
+                try:
+                    check()
+                finally:
+                    schedule()  # No error may end the checks.
 
-        self.loop.call_later(seconds, run)
+        schedule()
 
     def stop(self) -> None:
         self._is_stopped = True

@@ -112,8 +112,10 @@ class MemtableFlush:
             self._fill_chunk()
         deletes: list[bytes] = []
         puts: list[tuple[bytes, bytes]] = []
+        value_bytes = 0
         for key in self._chunk:
             entry = self._entries[key]
+            value_bytes += len(entry)
             if not entry:
                 deletes.append(key)
             else:
@@ -125,6 +127,7 @@ class MemtableFlush:
         if last:
             puts.insert(0, (KEY_FLUSHED, self._marker))
         self._layout.commit(deletes, puts)
+        self._frozen.value_bytes -= value_bytes
         self._chunk = []
         self._remaining = left
         if last:

@@ -11,6 +11,9 @@ files do not count, so a small store works on a large disk that is nearly full.
 Stores on one file system (``neighbors``) divide its capacity and its reserve equally. Each first
 gets the free space that its compactions need, and then an equal part of the rest. They therefore
 fill up together, however their data is distributed, and accept as much data as a single store.
+
+Replaced and removed rows can take room until a compaction. The **lasting level** disregards them,
+and is the one that users see. While only they take the room, writes wait instead of failing.
 """
 
 from collections import deque
@@ -20,9 +23,11 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kvorum.model.keyspace import KEY_PEAK
+from kvorum.storage.compaction import is_room_short
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.write_buffer import WriteBuffer
+from kvorum.storage.write_pace import WritePace
 
 RESERVE_DIVISOR: Final = 32
 RESERVE_BYTES_MAX: Final = 2 << 30
@@ -40,6 +45,7 @@ FLUSH_DIVISOR: Final = 128
 # The space of the files that a compaction has removed counts as free for this many probe intervals,
 # because a file system takes a while to return it.
 RETURN_INTERVALS: Final = 4
+GAIN_DIVISOR: Final = 8  # Less than this fraction of the reserve is not worth a compaction.
 
 _peak_format: Final = Struct("<QQ")
 
@@ -59,6 +65,7 @@ class DiskUsage(NamedTuple):
     files: int  # The size of the engine's files, including temporary ones.
     needed: int  # The size of its data, and the space that is reserved for its compactions.
     claimed: int  # The part of the free space that its compactions may take.
+    recoverable: int = 0  # The part of ``needed`` that a compaction would free.
 
 
 def default_reserve(capacity: int, stores: int = 1) -> int:
@@ -82,7 +89,13 @@ class SpaceMeter:
         self._fixed_reserve = reserve_bytes
         self._freeze_bytes_max = buffer.freeze_bytes
         self._limit_bytes_max = buffer.limit_bytes
-        self.level = SpaceLevel.AMPLE
+        self.level = SpaceLevel.AMPLE  # The level that decides which writes are admitted now.
+        self.lasting_level = SpaceLevel.AMPLE  # It is lower if a compaction will make room.
+        # Returns the disk space that a compaction would free. The runtime sets this if it compacts.
+        self.estimate_gain: Callable[[EngineStats], int] | None = None
+        self._recoverable = 0  # That space, and the part of ``compaction_reserve`` that it takes.
+        self._is_compaction_awaited = False  # Whether a large record has been told to wait for one.
+        self.pace = WritePace()
         self.neighbors: dict[int, DiskUsage] = {}  # The other stores on the disk, by member id.
         self.capacity = 0
         self.stored = 0  # The size of the engine and the write-ahead log.
@@ -117,6 +130,8 @@ class SpaceMeter:
         log = self._buffer.log
         if log is None or not self.reserve:
             return False
+        if self.pace.allowance <= 0 and self.level < SpaceLevel.FULL:
+            return True
         change = self._buffer.bytes - self._measured_bytes
         return (
             log.number != self._measured_segment or not 0 <= change < self.reserve // STEP_DIVISOR
@@ -134,7 +149,28 @@ class SpaceMeter:
             engine.used_bytes + engine.temporary_bytes,
             engine.used_bytes - engine.reusable_bytes + self.compaction_reserve,
             max(self.compaction_reserve - engine.temporary_bytes, 0),
+            self._recoverable,
         )
+
+    @property
+    def recoverable(self) -> int:
+        """The room that this store would gain if all stores on the disk compacted their files."""
+        others = sum([neighbor.recoverable for neighbor in self.neighbors.values()])
+        return (self._recoverable + others) // self.stores
+
+    @property
+    def needs_room(self) -> bool:
+        """Whether this store must compact its files so that writes can continue."""
+        room = 0 if self._is_compaction_awaited else self.room - self.reserve
+        return is_room_short(room, self._recoverable)
+
+    def await_compaction(self) -> None:
+        """Ask for a compaction, because a record fits only afterwards."""
+        self._is_compaction_awaited = self._recoverable > 0
+
+    def on_compacted(self) -> None:
+        self._recoverable, self._is_compaction_awaited = 0, False
+        self.pace.stop()
 
     @property
     def reserved_on_disk(self) -> int:
@@ -164,18 +200,22 @@ class SpaceMeter:
             return
         free = max(reported_free - self._uncharged_bytes, 0)
         flushed_segments = log.number - (buffer.frozen is not None)
-        level = self._assess(log, free, data_bytes)
+        outside = self._assess(log, free, data_bytes)
         # The statistics of some engines are expensive, so old ones may show that space is ample.
         # Their temporary files may be gone by now, and would then also count as free space.
         is_in_doubt = self.room - self._engine.temporary_bytes < self._ample_room
-        if level != SpaceLevel.AMPLE or is_in_doubt or flushed_segments != self._flushed_segments:
+        is_short = self._level_of(self.room, outside, self.level) != SpaceLevel.AMPLE
+        has_flushed = flushed_segments != self._flushed_segments
+        if is_short or is_in_doubt or has_flushed or self.pace.is_active:
             self._read_engine(self._share_of(free) + log.size_on_disk(), data_bytes)
-            free = self._without_uncharged_output(reported_free)
-            if flushed_segments != self._flushed_segments:
+            # A merge may have returned its temporary files while the statistics were being read.
+            free = self._without_uncharged_output(max(reported_free, self._free_space() or 0))
+            if has_flushed:
                 self._flushed_segments = flushed_segments
                 self._used_before_flush = self._engine.used_bytes
-            level = self._assess(log, self._with_removed_files(free), data_bytes)
-        self.level = level
+            outside = self._assess(log, self._with_removed_files(free), data_bytes)
+            self._estimate_recoverable(outside)
+        self._update_levels(outside)
         self._update_peak(data_bytes)
         self._fit_buffer(self._share_of(free) + log.size_on_disk() - log.retention.size)
         log.retention.reserved_bytes = self.reserved_on_disk
@@ -204,10 +244,10 @@ class SpaceMeter:
             self._readings[-1] = (files, free)
         return max([free, *expected]) if self.compaction_reserve else free
 
-    def _assess(self, log: WriteAheadLog, free: int, data_bytes: int | None) -> SpaceLevel:
+    def _assess(self, log: WriteAheadLog, free: int, data_bytes: int | None) -> int:
+        """Update the room and the limits, and return the space outside the engine's data."""
         engine, log_bytes = self._engine, log.size_on_disk()
         self.compaction_reserve = 0 if self._fixed_reserve else engine.compaction_bytes
-        # All of this store's space outside the engine's data.
         outside = self._share_of(free) + log_bytes + engine.temporary_bytes
         self.stored = engine.used_bytes + log_bytes
         files = self.usage.files + sum([neighbor.files for neighbor in self.neighbors.values()])
@@ -228,6 +268,31 @@ class SpaceMeter:
         # The log cannot use the space inside the engine.
         for_log = outside - outside // STEP_DIVISOR
         self.record_bytes_max = min(contiguous // FLUSH_SPACE_FACTOR, for_log) - unflushed
+        return outside
+
+    def _estimate_recoverable(self, outside: int) -> None:
+        engine, estimate_gain = self._engine, self.estimate_gain
+        gain = 0 if estimate_gain is None else estimate_gain(engine)
+        if gain <= self.reserve // GAIN_DIVISOR or engine.used_bytes - gain > outside:
+            gain, self._is_compaction_awaited = 0, False  # It gains too little, or cannot run.
+        self._recoverable = gain + gain * self.compaction_reserve // max(engine.used_bytes, 1)
+
+    def _update_levels(self, outside: int) -> None:
+        lasting = self._level_of(self.room + self.recoverable, outside, self.lasting_level)
+        if self.needs_room and lasting < SpaceLevel.FULL:
+            # Each written byte also enlarges the space that is kept for compactions.
+            used = self._engine.used_bytes
+            writable = max(self.room - self.reserve, 0) * used // (used + self.compaction_reserve)
+            self.pace.advance(writable, self._engine)
+        else:
+            self.pace.stop()
+        level = self._level_of(self.room, outside, self.level)
+        if level < SpaceLevel.FULL:
+            level = SpaceLevel.FULL if self.pace.allowance <= 0 else lasting
+        self.level, self.lasting_level = level, lasting
+
+    def _level_of(self, room: int, outside: int, before: SpaceLevel) -> SpaceLevel:
+        reserve = self.reserve
         if outside < reserve // 8:
             return SpaceLevel.CRITICAL
         for level, threshold in (
@@ -235,7 +300,7 @@ class SpaceMeter:
             (SpaceLevel.FULL, reserve),
             (SpaceLevel.LOW, self._ample_room),
         ):
-            if self.room < threshold + (reserve // STEP_DIVISOR if self.level >= level else 0):
+            if room < threshold + (reserve // STEP_DIVISOR if before >= level else 0):
                 return level
         return SpaceLevel.AMPLE
 

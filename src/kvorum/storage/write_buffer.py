@@ -142,6 +142,7 @@ class Memtable:
         "state",
         "summary",
         "table_drops",
+        "value_bytes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -155,6 +156,8 @@ class Memtable:
         self.has_drops = False  # Whether a range was dropped in either way.
         self.skipped_keys = 0  # How many removed keys scans have stepped over.
         self.bytes = 0  # The estimated memory use.
+        # The size of all values that were put, including replaced ones, less those already flushed.
+        self.value_bytes = 0
         # The remaining attributes are set when the memtable is frozen.
         self.position = 0  # The position of the last entry, which must be durable before the flush.
         self.next_segment = 0  # The memtable's entries are in the WAL segments below this number.
@@ -322,6 +325,7 @@ class WriteBuffer:
         active = self._active
         active.entries[key] = entry
         active.bytes += len(key) + len(entry) + ENTRY_OVERHEAD_BYTES
+        active.value_bytes += len(entry)
         self.position += 1
         log = self.log
         if log is not None:
@@ -792,6 +796,12 @@ class WriteBuffer:
         return self._active.bytes + (frozen.bytes if frozen is not None else 0)
 
     @property
+    def unflushed_value_bytes(self) -> int:
+        """The size of the values that are in the WAL, but not in the engine."""
+        frozen = self.frozen
+        return self._active.value_bytes + (frozen.value_bytes if frozen is not None else 0)
+
+    @property
     def written_position(self) -> int:
         """Writes up to this position survive a crash of the process."""
         return self.log.written_position if self.log is not None else 0
@@ -918,6 +928,7 @@ class WriteBuffer:
             for key, row in self.derived_rows():
                 frozen.entries[key] = row
                 frozen.bytes += len(key) + len(row)
+                frozen.value_bytes += len(row)
         frozen.state = MemtableState.FROZEN
         # Sort all keys now, on the event loop, because the flush will read them from another
         # thread.

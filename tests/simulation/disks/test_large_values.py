@@ -124,6 +124,6 @@ def test_client_waits_for_a_flush_within_its_timeout(size, resolution, flush_sec
             assert nodes.time() - began > flush_seconds
             assert table[keys[1]] == value
         else:
-            with pytest.raises(Overloaded, match=r"disk full.*flush.*nothing was written"):
+            with pytest.raises(Overloaded, match=r"no room on.*flush.*nothing was written"):
                 table[keys[1]] = value
             assert 4 < nodes.time() - began < 5.5

@@ -2,7 +2,6 @@
 
 import os
 import zlib
-from random import Random
 
 import pytest
 from hypothesis import given
@@ -10,39 +9,9 @@ from hypothesis import strategies as st
 
 from kvorum.model.keyspace import KEY_PEAK
 from kvorum.server.disk import ballast
-from kvorum.server.disk.space_reclaimer import SpaceReclaimer
-from kvorum.simulator.runtime.disk import Disk
-from kvorum.storage.engine import EngineStats
-from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain
-from kvorum.storage.space import RETURN_INTERVALS, SpaceMeter
-from tests.support.fakes.stores import store_on
-
-MB = 1 << 20
-
-
-class Volume(DurableMemoryEngine):
-    """An engine and a disk whose sizes the test sets, in MiB."""
-
-    def __init__(self):
-        super().__init__()
-        self.buffer = store_on(Disk(), self, Random(1).randbytes).buffer
-        self.restart()
-
-    def restart(self, reserve=0):
-        self.meter = SpaceMeter(self.buffer, lambda: self.free, reserve * MB)
-
-    def stats(self):
-        return self.sizes
-
-    def level(self, used, free, reusable=0, compaction=0, temporary=0, preallocated=0, data=None):
-        self.free = free * MB
-        sizes = (used, 0, reusable, compaction, temporary, preallocated)
-        self.sizes = EngineStats(0, *(size * MB for size in sizes))
-        self.buffer.flush_requested = True
-        assert drain(self.buffer)
-        self.meter.measure(data and data * MB)
-        return self.meter.level.name
+from kvorum.storage.space import RETURN_INTERVALS
+from tests.support.fakes.volume import MB, Volume
 
 
 @pytest.mark.parametrize(
@@ -176,25 +145,56 @@ def test_measurement_is_outdated_after_a_flush_has_emptied_the_buffer():
     assert volume.meter.is_outdated
 
 
-def test_shortage_causes_one_compaction_and_another_after_a_small_removal():
-    volume, requests = Volume(), []
-    volume.level(4900, 5100, compaction=4900)
-    reclaimer = SpaceReclaimer(volume.buffer, lambda: requests.append(data))
-    for data in [4900] * 4 + [4800] * 4:
-        reclaimer.check(data * MB, volume.meter)
-        assert drain(volume.buffer)
-    assert requests == [4900, 4800]
+def with_obsolete_rows(size):
+    volume = Volume()
+    volume.meter.estimate_gain = lambda _: size * MB
+    return volume
 
 
-def test_compaction_that_lacked_space_is_requested_again_at_growing_intervals():
-    volume, requests = Volume(), []
-    volume.level(4900, 5100, compaction=4900)
-    reclaimer = SpaceReclaimer(volume.buffer, lambda: requests.append(second))
-    for second in range(2000):
-        volume.is_compaction_postponed = 10 <= second < 1000 or 1500 <= second < 1502
-        reclaimer.check(4900 * MB, volume.meter)
-        assert drain(volume.buffer)
-    assert requests == [1, 10, 11, 13, 17, 25, 41, 73, 137, 265, 521, 777, 1500, 1501]
+@pytest.mark.parametrize(
+    ("used", "obsolete", "level", "lasting", "needs_room"),
+    [
+        (3600, 600, "AMPLE", "AMPLE", False),
+        (4400, 1400, "AMPLE", "AMPLE", True),
+        (4900, 1900, "FULL", "AMPLE", True),
+        (4900, 200, "FULL", "LOW", True),
+        (4900, 20, "FULL", "FULL", False),
+        (7000, 3000, "CRITICAL", "CRITICAL", False),  # The compaction's output would not fit.
+    ],
+)
+def test_obsolete_rows_make_writes_wait_only_if_a_compaction_makes_room(
+    used, obsolete, level, lasting, needs_room
+):
+    volume = with_obsolete_rows(obsolete)
+    assert volume.level(used, 10_000 - used, compaction=used) == level
+    assert (volume.meter.lasting_level.name, volume.meter.needs_room) == (lasting, needs_room)
+
+
+def test_fast_writer_gets_room_throughout_a_compaction():
+    volume, used, written = with_obsolete_rows(1400), 4400, []
+    for merged in range(0, 3000, 100):
+        sizes = {"compaction": used, "temporary": merged, "merged": merged}
+        assert volume.level(used, 10_000 - used - merged, **sizes) == "AMPLE"
+        written.append(volume.meter.pace.allowance // MB + 1)
+        volume.meter.pace.allowance -= written[-1] * MB
+        assert volume.meter.is_outdated
+        used += written[-1]
+        sizes["compaction"] = used
+        assert volume.level(used, 10_000 - used - merged, **sizes) == "FULL"
+        assert volume.meter.room > volume.meter.reserve
+    assert min(written) > 2
+    assert sum(written) > 0.8 * (10_000 - 2 * 4400 - 313) / 2
+
+
+def test_store_waits_for_the_compaction_of_a_neighbor():
+    volume, neighbor = Volume(), with_obsolete_rows(2000)
+    for _ in range(2):
+        neighbor.level(3900, 5100, compaction=3900)
+        volume.meter.neighbors = {2: neighbor.meter.usage}
+        level = volume.level(1000, 5100, compaction=1000)
+        neighbor.meter.neighbors = {1: volume.meter.usage}
+    assert (level, volume.meter.lasting_level.name) == ("FULL", "AMPLE")
+    assert (volume.meter.needs_room, neighbor.meter.needs_room) == (False, True)
 
 
 def test_ballast_grows_with_the_store_and_is_released_in_two_halves(tmp_path, monkeypatch):

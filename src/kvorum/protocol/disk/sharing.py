@@ -55,7 +55,9 @@ class DiskSharing:
         self._received[member] = notice
         is_shared = notice.file_system and notice.file_system == self._env.file_system()
         if is_shared and member in self._on_this_host():
-            self._meter.neighbors[member] = DiskUsage(notice.files, notice.needed, notice.claimed)
+            self._meter.neighbors[member] = DiskUsage(
+                notice.files, notice.needed, notice.claimed, notice.recoverable
+            )
         else:
             self._meter.neighbors.pop(member, None)
         if notice.wants_reply:
@@ -85,7 +87,14 @@ class DiskSharing:
 
     def _send(self, member: int, wants_reply: bool = False) -> None:
         usage = self._meter.usage
-        notice = DiskUsageNotice(self._env.file_system(), *usage, wants_reply)
+        notice = DiskUsageNotice(
+            self._env.file_system(),
+            usage.files,
+            usage.needed,
+            usage.claimed,
+            wants_reply,
+            usage.recoverable,
+        )
         # Before the first handshake, the notice is left to a later probe interval.
         if self._peer_features.handles(member, DiskUsageNotice) and self._env.send(member, notice):
             self._sent[member] = usage

@@ -9,6 +9,9 @@ A full node tells its peers, so that they refuse a write which cannot reach its 
 store it. Such a write would otherwise have an unknown outcome, and would block a Raft log.
 A nearly full node also announces the largest Raft write that it has room for. It must store every
 entry of a log whose majority depends on it, so only the leader can protect its disk.
+
+A node whose compaction will make room counts as full only for moments (``storage/write_pace.py``).
+It refuses the same writes, but with a text that makes clients wait, and reports no full disk.
 """
 
 from collections.abc import Callable
@@ -21,8 +24,10 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.disk.sharing import DiskSharing
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.peers.features import PeerFeatures
+from kvorum.storage.engine import StorageError
 from kvorum.storage.space import FLUSH_SPACE_FACTOR, STEP_DIVISOR, SpaceLevel, SpaceMeter
 from kvorum.storage.store import Store
+from kvorum.storage.write_buffer import FlushTooSlow
 from kvorum.wire.messages.disk_space import SpaceNotice
 
 NOTICE_INTERVALS: Final = 4  # For how many probe intervals a notice is valid.
@@ -76,6 +81,7 @@ class DiskSpace:
         self._data_bytes: Callable[[], int | None] = lambda: None
         # The level of each member whose disk is full. This node can be one of these members.
         self.full_members: dict[int, int] = {}
+        self._compacting: set[int] = set()  # Those of them that are full only until a compaction.
         # The notices of the peers that have announced a limit for Raft writes.
         self.limited_peers: dict[int, SpaceNotice] = {}
         # The bytes that this node has accepted as a leader since each of those notices.
@@ -90,20 +96,20 @@ class DiskSpace:
     def start(self, data_bytes: Callable[[], int | None]) -> None:
         """Begin to measure. ``data_bytes`` returns the size of all records, if it is known."""
         self._data_bytes = data_bytes
-        self._measure()
+        self.measure()
 
     # Measuring.
 
     def on_probe_interval(self) -> None:
         self.meter.on_probe_interval()
-        self._measure()
+        self.measure()
         self.sharing.on_probe_interval()
         if self._me in self.full_members or self._has_limit or self._has_announced_limit:
             self._notify_peers()
         for member in [peer for peer, end in self._valid_until.items() if end <= self._env.now]:
             del self._valid_until[member]
             self.limited_peers.pop(member, None)
-            self._set_level(member, SpaceLevel.AMPLE)
+            self._set_level(member, SpaceLevel.AMPLE, False)
 
     def on_control_open(self, member: int) -> None:
         """Announce a limit at once, because the member can accept a write before the next probe."""
@@ -113,30 +119,42 @@ class DiskSpace:
 
     def on_notice(self, member: int, notice: SpaceNotice) -> None:
         self._valid_until[member] = self._env.now + notice.valid_us
-        self._set_level(member, notice.level)
+        self._set_level(member, notice.level, notice.is_compacting)
         self._promised.pop(member, 0)
         if notice.raft_bytes_max is None:
             self.limited_peers.pop(member, None)
         else:
             self.limited_peers[member] = notice
 
-    def _measure(self) -> None:
-        meter, before = self.meter, self.meter.level
+    def measure(self) -> None:
+        meter = self.meter
+        level, lasting_level = meter.level, meter.lasting_level
         meter.measure(self._data_bytes())
-        is_ample = meter.level is SpaceLevel.AMPLE and not meter.has_shrunk_buffer
+        is_limited = meter.has_shrunk_buffer or meter.pace.is_active
+        is_ample = meter.level is SpaceLevel.AMPLE and not is_limited
         step = meter.reserve // STEP_DIVISOR or meter.record_bytes_max
         self._credit = min(step, meter.record_bytes_max) if is_ample else 0
-        if meter.level != before:
-            self._set_level(self._me, meter.level)
-            self._env.report("disk_space", state=meter.level.name.lower(), room_bytes=meter.room)
-            if max(before, meter.level) >= SpaceLevel.FULL:
+        if meter.level != level or meter.lasting_level != lasting_level:
+            self._set_level(self._me, meter.level, not self.is_full)
+            if meter.lasting_level != lasting_level:
+                state = meter.lasting_level.name.lower()
+                self._env.report("disk_space", state=state, room_bytes=meter.room)
+            if max(level, meter.level) >= SpaceLevel.FULL:
                 self._notify_peers()
 
-    def _set_level(self, member: int, level: int) -> None:
-        if level >= SpaceLevel.FULL:
-            self.full_members[member] = level
-        else:
+    @property
+    def is_full(self) -> bool:
+        """Whether this node refuses new data, and no compaction will change that."""
+        return self.meter.lasting_level >= SpaceLevel.FULL
+
+    def _set_level(self, member: int, level: int, is_compacting: bool) -> None:
+        self._compacting.discard(member)
+        if level < SpaceLevel.FULL:
             self.full_members.pop(member, 0)
+            return
+        self.full_members[member] = level
+        if is_compacting:
+            self._compacting.add(member)
 
     def _notify_peers(self) -> None:
         self._has_announced_limit = self._has_limit
@@ -146,7 +164,10 @@ class DiskSpace:
 
     def _notice(self) -> SpaceNotice:
         limit = self._size_max(Write.RAFT) if self._has_limit else None
-        return SpaceNotice(self.meter.level.value, self._notice_us, limit, self._flushing_bytes)
+        meter, is_compacting = self.meter, self._me in self._compacting
+        # A peer's record cannot cause a compaction here, so it waits only for one that is due.
+        expected = self._flushing_bytes + (self._compacting_bytes if meter.needs_room else 0)
+        return SpaceNotice(meter.level.value, self._notice_us, limit, expected, is_compacting)
 
     @property
     def _has_limit(self) -> bool:
@@ -159,6 +180,11 @@ class DiskSpace:
         is_flushing = buffer.wants_freeze or buffer.frozen is not None
         return buffer.bytes if is_flushing and buffer.flush_error is None else 0
 
+    @property
+    def _compacting_bytes(self) -> int:
+        """By how much a compaction would raise the size of the largest record that fits."""
+        return self.meter.recoverable // FLUSH_SPACE_FACTOR
+
     # Admission.
 
     def admit(self, kind: Write, size: int) -> bool:
@@ -170,8 +196,18 @@ class DiskSpace:
         if self._credit > 0:
             return True
         if self.meter.is_outdated:
-            self._measure()
-        return size <= self._size_max(kind) and not self.refuses(kind) and self._store.writable
+            self.measure()
+        excess = size - self._size_max(kind)
+        if excess > 0 and self._flushing_bytes < excess <= self._expected_bytes:
+            self.meter.await_compaction()
+        if excess > 0 or self.refuses(kind) or not self._store.writable:
+            return False
+        self.meter.pace.allowance -= size
+        return True
+
+    @property
+    def _expected_bytes(self) -> int:
+        return self._flushing_bytes + self._compacting_bytes
 
     def _size_max(self, kind: Write) -> int:
         meter = self.meter
@@ -260,6 +296,8 @@ class DiskSpace:
     def refusal_text(self, members: tuple[int, ...] = ()) -> str:
         """Return the error for a write that these members, or else this node, have no room for."""
         full = [member for member in members if member in self.full_members] or [self._me]
+        if compacting := [member for member in full if member in self._compacting]:
+            return self._too_large_text(compacting, True)
         if full[0] in self.full_members:
             names = self._names(full)
             return f"disk full on {names}. No space left for new data until you {REMEDIES}"
@@ -269,14 +307,25 @@ class DiskSpace:
         """Return the error for a write that ``admit`` has refused."""
         if self._me in self.full_members:
             return self.refusal_text()
-        flushing = self._flushing_bytes
-        may_fit_soon = flushing > 0 and size <= self._size_max(kind) + flushing
-        return str(self._store.refusal or self._too_large_text([self._me], may_fit_soon))
+        expected = self._expected_bytes
+        may_fit_soon = expected > 0 and size <= self._size_max(kind) + expected
+        if refusal := self._store.refusal:
+            return self.store_refusal_text(refusal)
+        return self._too_large_text([self._me], may_fit_soon)
+
+    def store_refusal_text(self, refusal: StorageError) -> str:
+        """Return the error for a write that the store itself has refused."""
+        return self._too_large_text([self._me], True) if self.is_brief(refusal) else str(refusal)
+
+    def is_brief(self, refusal: StorageError | None) -> bool:
+        """Return whether the write buffer is full only because the disk has made it small."""
+        return isinstance(refusal, FlushTooSlow) and self.meter.has_shrunk_buffer
 
     def _too_large_text(self, members: list[int], may_fit_soon: bool) -> str:
-        advice = WAITING_FOR_FLUSH if may_fit_soon else f"until you {REMEDIES}"
         names = self._names(members)
-        return f"disk full on {names}. No space left for a record of this size {advice}"
+        if may_fit_soon:
+            return f"no room on {names} until a compaction has advanced or {WAITING_FOR_FLUSH}"
+        return f"disk full on {names}. No space left for a record of this size until you {REMEDIES}"
 
     def _names(self, members: list[int]) -> str:
         return ", ".join([node.name for node in self._ring.topology.members if node.id in members])

@@ -12,7 +12,7 @@ def conditions_of(core: Core) -> Conditions:
     partitions, buffer, space = core.partitions, core.store.buffer, core.space
 
     def is_full(_: int) -> bool:
-        return space.refuses(Write.CLIENT)
+        return space.is_full
 
     def is_exhausted(number: int) -> bool:
         return space.refuses(Write.RAFT) and space.others_have_majority(number)

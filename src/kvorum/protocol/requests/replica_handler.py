@@ -41,7 +41,6 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests.range_chunks import ChunkReader, is_equal
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed, StorageError
-from kvorum.storage.write_buffer import FlushTooSlow
 from kvorum.wire.batch_client import (
     HINT_BYTES,
     LATER,
@@ -168,7 +167,7 @@ class ReplicaHandler(BatchHandler):
     def begin(self) -> None:
         """Prepare for a batch by checking once whether the store accepts writes."""
         self._refusal = self._buffer.refusal
-        if isinstance(self._refusal, FlushTooSlow) and self._space.meter.has_shrunk_buffer:
+        if self._space.is_brief(self._refusal):
             self._refusal = RETRY_LATER  # A small buffer is flushed quickly.
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
             self._refusal = RETRY_LATER

@@ -72,8 +72,10 @@ class FlushThreads:
         self._is_checking = False  # The same for a check.
         self._requested_checks: Ranges = []  # Ranges of engine keys.
         self._unfinished_check: Ranges = []  # What the engine has returned after an interruption.
+        # Only the flush thread uses these: the receiver of the current compaction's result, and
+        # whether the engine has begun that compaction.
+        self._on_compaction_end: Callable[[bool], None] | None = None
         self._is_compacting = False
-        self._compaction_requested = Event()
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
         self._stopping = Event()
@@ -86,9 +88,7 @@ class FlushThreads:
         ]
         for thread in self._threads:
             thread.start()
-        # Let the engine release unused disk space at startup, in case the node was stopped before
-        # the engine had released it.
-        self._flushes.put(self._trim)
+        self.request_trim()  # An engine that was opened on a full disk may have to be reopened.
 
     def wake(self) -> None:
         """Start any pending sync or flush.
@@ -106,10 +106,14 @@ class FlushThreads:
         if buffer.frozen is not None and not self._flushing and not buffer.failed:
             self._begin_flush()
 
-    def request_compaction(self) -> None:
-        """Tell the engine that a large share of its data has been removed."""
-        self._compaction_requested.set()
-        self._flushes.put(self._trim)
+    def request_trim(self) -> None:
+        """Let the engine release unused disk space, as it does after each flush."""
+        if self._flushes.empty():  # Otherwise, requests would pile up behind a stuck flush.
+            self._flushes.put(self._trim)
+
+    def request_compaction(self, on_end: Callable[[bool], None]) -> None:
+        """Compact the engine, and call ``on_end`` with the success. One may run at a time."""
+        self._flushes.put(partial(self._begin_compaction, on_end))
 
     def request_check(self, lo: bytes, hi: bytes) -> None:
         """Have the engine check its structure in a range of keys."""
@@ -270,22 +274,30 @@ class FlushThreads:
         except EngineFailed as error:  # The next scrub makes up for a transient failure.
             self._report(partial(buffer.on_engine_error, error))
         self._report(partial(self._on_checked, unfinished))
-        if self._is_compacting:
+        if self._on_compaction_end is not None:
             self._trim()  # This job has interrupted the compaction.
+
+    def _begin_compaction(self, on_end: Callable[[bool], None]) -> None:
+        self._on_compaction_end = on_end
+        self._trim()
 
     def _compact(self) -> None:
         """Run steps of a compaction until another job is waiting. It continues after each flush."""
-        while not self._stopping.is_set():
-            is_requested = self._compaction_requested.is_set()
-            if is_requested:
-                self._compaction_requested.clear()
-            began = monotonic()
+        on_end = self._on_compaction_end
+        while on_end is not None and not self._stopping.is_set():
+            began, has_failed = monotonic(), False
             try:
-                has_more = self._is_compacting = self._buffer.engine.compact(is_requested)
+                self._is_compacting = self._buffer.engine.compact(not self._is_compacting)
             except EngineFull as error:
                 structlog.get_logger("kvorum").warning("compaction_failed", reason=str(error))
-                raise
-            if not has_more or not self._flushes.empty():
+                self._is_compacting, has_failed = False, True
+            if not self._is_compacting:
+                self._on_compaction_end = None
+                self._report(partial(on_end, not has_failed))
+                if has_failed:
+                    self._flushes.put(self._trim)  # The engine may have to be reopened.
+                return
+            if not self._flushes.empty():
                 return
             self._must_yield.wait(min(monotonic() - began, COMPACTION_PAUSE_SECONDS_MAX))
 

@@ -1,102 +1,224 @@
-"""Decides when removals justify an early flush, or a compaction of the engine.
+"""Watches a node's data and disk, and starts the early flushes and compactions that they need.
 
-A removal takes little room in the write buffer, however much disk space it frees. The decision
-therefore rests on the size of the node's data, which falls after deletes, expiry, a dropped table
-and a scale-out alike. While new writes replace the removed data, the engine reuses the space.
+``storage/compaction.py`` has the rule for compactions. This module collects its facts, stores its
+history, and flushes the write buffer before each compaction, so that the engine has all removals.
+
+A removal takes little room in the write buffer, however much disk space it frees. A flush is
+therefore also due when the size of the node's data has fallen, which it does after deletes, expiry,
+a dropped table and a scale-out alike.
 """
 
 from collections.abc import Callable
-from typing import Final
+from enum import Enum, auto
+from typing import Final, Protocol
 
-from kvorum.storage.space import SpaceLevel, SpaceMeter
+from kvorum.model.keyspace import KEY_COMPACTION
+from kvorum.storage import compaction
+from kvorum.storage.compaction import Facts, History
+from kvorum.storage.engine import EngineFailed, EngineStats
+from kvorum.storage.space import GAIN_DIVISOR, SpaceLevel, SpaceMeter
 from kvorum.storage.write_buffer import WriteBuffer
 
-FREED_BYTES_MIN: Final = 16 << 20
-# A compaction rewrites all remaining data, so the size must have fallen by this share.
-FREED_PERCENT_MIN: Final = 20
-# On a disk that is short of space, this fraction of its reserve is worth the work.
-SHORTAGE_GAIN_DIVISOR: Final = 8
-# Removals count as finished when one check adds less than this fraction to the freed bytes.
+# The obsolete rows, or the removed data, count as constant until they grow by these fractions.
+QUIET_DIVISOR: Final = 100
 SETTLED_DIVISOR: Final = 10_000
-# A decline that never ends is acted on after this many checks.
-SETTLE_CHECKS_MAX: Final = 600
-# A postponed compaction is requested again at doubling intervals, up to this many checks.
-RETRY_CHECKS_MAX: Final = 256
+# The history is stored again when the peak has grown by this fraction and this amount.
+PEAK_STEP_DIVISOR: Final = 64
+PEAK_STEP_BYTES_MIN: Final = 1 << 20
+# A failed compaction is repeated at doubling intervals, which also grow with the time it has taken.
+RETRY_SECONDS_MIN: Final = 1.0
+RETRY_SECONDS_MAX: Final = 256.0
+RETRY_PER_WASTED_SECOND: Final = 10
+
+
+class Compactor(Protocol):
+    """Runs the engine's maintenance, as `FlushThreads` does."""
+
+    def request_trim(self) -> None: ...
+
+    def request_compaction(self, on_end: Callable[[bool], None]) -> None: ...
+
+
+class _Phase(Enum):
+    WATCHING = auto()
+    FLUSHING = auto()  # A compaction is due, and waits for the flush of the write buffer.
+    COMPACTING = auto()
+    FINISHED = auto()  # The next check draws the conclusions from this phase and the next one.
+    FAILED = auto()
+
+
+class _Plateau:
+    """Measures for how long a size has not grown by more than a fraction of itself."""
+
+    def __init__(self, divisor: int) -> None:
+        self._divisor = divisor
+        self._size = -1
+        self._since = 0.0
+
+    def seconds(self, size: int, now: float) -> float:
+        if size - self._size > size // self._divisor:
+            self._size, self._since = size, now
+        self._size = min(self._size, size)
+        return now - self._since
 
 
 class SpaceReclaimer:
-    """Watches the size of one node's data. Call ``check`` about once a second."""
+    """Call ``check`` about once a second, and more often while the meter ``needs_room``."""
 
-    def __init__(self, buffer: WriteBuffer, request_compaction: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        buffer: WriteBuffer,
+        meter: SpaceMeter,
+        data_bytes: Callable[[], int | None],
+        compactor: Compactor,
+    ) -> None:
+        """``data_bytes`` returns the size of all values that the node stores, if it is known."""
         self._buffer = buffer
-        self._request_compaction = request_compaction
-        self._last_bytes = 0
-        self._peak_since_flush = 0
-        self._peak_since_compaction = 0
-        self._unsettled_checks = 0
-        self._postponed_checks = 0
-        self._compacted_at = SpaceLevel.AMPLE
+        self._meter = meter
+        self._data_bytes = data_bytes
+        self._compactor = compactor
+        self._history = self._stored = compaction.decode_history(buffer.get(KEY_COMPACTION))
+        self._last_bytes = self._history.peak_bytes  # The last known size of the data.
         self._segment = -1  # The WAL's segment at the last check. Each flush begins a new one.
-        self._compact_after_segment: int | None = None
+        self._peak_since_flush = 0
+        self._quiet = _Plateau(QUIET_DIVISOR)
+        self._settled = _Plateau(SETTLED_DIVISOR)
+        self._removing_since: float | None = None
+        self._phase = _Phase.WATCHING
+        # These describe the current compaction: its last segment, its start, and what follows it.
+        self._awaited_segment = 0
+        self._began_at = 0.0
+        self._next_history = History()
+        self._has_failed = False  # Whether the last attempt has failed, and another is to follow.
+        self._retry_seconds = 0.0
+        self._retry_at = 0.0
+        meter.estimate_gain = self._estimate_gain
 
-    def check(self, data_bytes: int | None, shortage: SpaceMeter | None = None) -> None:
-        """``data_bytes`` is the size of everything that the node stores, or None if unknown.
-
-        ``shortage`` is given while the disk is short of space, which justifies smaller gains.
-        """
+    def check(self, now: float) -> None:
+        """Take the next step. ``now`` is the time in seconds."""
         buffer = self._buffer
         if buffer.log is None:
             return
-        buffer.engine.data_bytes = data_bytes
-        segment = buffer.log.number
-        first_unflushed = segment - (buffer.frozen is not None)
-        awaited = self._compact_after_segment
-        if awaited is not None and first_unflushed > awaited:
-            self._compact_after_segment = None
-            self._request_compaction()
-        elif self._is_retry_due():
-            self._request_compaction()
-        if buffer.is_slow_to_scan:
+        data_bytes = buffer.engine.data_bytes = self._data_bytes()
+        if buffer.is_slow_to_scan or self._has_unflushed_removals(buffer.log.number, data_bytes):
             buffer.flush_requested = True
-        if data_bytes is None:
+        if data_bytes is not None:
+            self._last_bytes = data_bytes
+        if not buffer.engine.capabilities.compacts:
             return
+        try:
+            engine = buffer.engine.stats()
+        except EngineFailed:
+            return  # The store reports the failure, and such an engine cannot compact its files.
+        self._update_history(engine, now)
+        self._advance(buffer.log.number, self._facts(engine, data_bytes, now), now)
+
+    def _has_unflushed_removals(self, segment: int, data_bytes: int | None) -> bool:
+        if data_bytes is None:
+            return False
         if segment != self._segment:
-            self._segment, self._peak_since_flush = segment, self._last_bytes
+            self._peak_since_flush = self._last_bytes if self._segment >= 0 else 0
+            self._segment = segment
         self._peak_since_flush = max(self._peak_since_flush, data_bytes)
-        gain_min = shortage.reserve // SHORTAGE_GAIN_DIVISOR + 1 if shortage else FREED_BYTES_MIN
-        if self._peak_since_flush - data_bytes >= min(gain_min, FREED_BYTES_MIN):
-            buffer.flush_requested = True
-        if shortage and shortage.compaction_reserve:
-            is_due = self._has_grown(shortage) or self._is_compaction_due(data_bytes, gain_min)
-        else:
-            self._compacted_at = SpaceLevel.AMPLE
-            share = self._peak_since_compaction * FREED_PERCENT_MIN // 100
-            is_due = self._is_compaction_due(data_bytes, max(FREED_BYTES_MIN, share))
-        if is_due:
-            self._peak_since_compaction = data_bytes
-            self._compact_after_segment = segment
-            buffer.flush_requested = True
-        self._last_bytes = data_bytes
+        gain_min = compaction.REMOVED_BYTES_MIN
+        if self._meter.level is not SpaceLevel.AMPLE:
+            gain_min = min(self._meter.reserve // GAIN_DIVISOR + 1, gain_min)
+        return self._peak_since_flush - data_bytes >= gain_min
 
-    def _is_retry_due(self) -> bool:
-        """The space may have been taken only briefly, for example by an earlier compaction."""
-        if not self._buffer.engine.is_compaction_postponed:
-            self._postponed_checks = 0
-            return False
-        checks = self._postponed_checks = self._postponed_checks + 1
-        return checks.bit_count() == 1 or checks % RETRY_CHECKS_MAX == 0
+    def _estimate_gain(self, engine: EngineStats) -> int:
+        """Return the disk space that a compaction would free, or 0 if writes cannot rely on one."""
+        data_bytes = self._data_bytes()
+        if self._has_failed or (data_bytes is None and not self._last_bytes):
+            return 0
+        # Writes must also be able to wait while the node counts its records again.
+        known_bytes = self._last_bytes if data_bytes is None else data_bytes
+        return compaction.likely_gain(engine, self._obsolete_bytes(engine, known_bytes))
 
-    def _has_grown(self, shortage: SpaceMeter) -> bool:
-        """Return whether the shortage is new or worse. Overwritten values may be its only cause."""
-        before, self._compacted_at = self._compacted_at, shortage.level
-        return shortage.level > before
+    def _obsolete_bytes(self, engine: EngineStats, data_bytes: int) -> int:
+        unflushed = self._buffer.unflushed_value_bytes
+        return compaction.obsolete_bytes(engine, unflushed, data_bytes, self._history)
 
-    def _is_compaction_due(self, data_bytes: int, gain_min: int) -> bool:
-        peak = self._peak_since_compaction = max(self._peak_since_compaction, data_bytes)
-        freed = peak - data_bytes
-        if freed < gain_min:
-            self._unsettled_checks = 0
-            return False
-        self._unsettled_checks += 1
-        is_settled = self._last_bytes - data_bytes < max(freed // SETTLED_DIVISOR, 1)
-        return is_settled or self._unsettled_checks >= SETTLE_CHECKS_MAX
+    def _facts(self, engine: EngineStats, data_bytes: int | None, now: float) -> Facts:
+        meter, history = self._meter, self._history
+        obsolete = removed = 0
+        if data_bytes is not None:
+            obsolete = self._obsolete_bytes(engine, data_bytes)
+            removed = history.peak_bytes - data_bytes
+        if not compaction.is_large_removal(removed, history):
+            self._removing_since = None
+        elif self._removing_since is None:
+            self._removing_since = now
+        return Facts(
+            engine,
+            history,
+            obsolete,
+            removed,
+            meter.lasting_level if meter.compaction_reserve else SpaceLevel.AMPLE,
+            meter.needs_room,
+            self._quiet.seconds(obsolete, now),
+            self._settled.seconds(removed, now),
+            0.0 if self._removing_since is None else now - self._removing_since,
+        )
+
+    def _advance(self, segment: int, facts: Facts, now: float) -> None:
+        buffer = self._buffer
+        if self._phase is _Phase.WATCHING and now >= self._retry_at:
+            if self._is_due(facts):
+                self._phase, self._awaited_segment = _Phase.FLUSHING, segment
+                buffer.flush_requested = True
+                return
+            self._has_failed = False
+            if facts.engine.runs is not None and facts.engine.runs.merged_bytes:
+                self._compactor.request_trim()  # The input of a finished merge may be left.
+        elif self._phase is _Phase.FLUSHING:
+            if segment - (buffer.frozen is not None) <= self._awaited_segment:
+                return
+            # The flush was enough if the obsolete values were only in the write-ahead log.
+            self._phase = _Phase.COMPACTING if self._is_due(facts) else _Phase.WATCHING
+            if self._phase is _Phase.COMPACTING:
+                self._began_at = now
+                self._next_history = History(self._last_bytes, 0, facts.level)
+                self._compactor.request_compaction(self._on_compaction_end)
+
+    def _is_due(self, facts: Facts) -> bool:
+        return compaction.reason_to_compact(facts) is not None
+
+    def _on_compaction_end(self, has_finished: bool) -> None:
+        self._phase = _Phase.FINISHED if has_finished else _Phase.FAILED
+
+    def _update_history(self, engine: EngineStats, now: float) -> None:
+        meter, buffer = self._meter, self._buffer
+        self._next_history = self._with_present(self._next_history, engine)
+        if self._phase is _Phase.FINISHED:
+            # Writes since the compaction began can only make this estimate too low, which is safe.
+            kept = engine.runs.compacted_value_bytes if engine.runs else 0
+            uncounted = max(kept - self._next_history.peak_bytes, 0)
+            self._history = self._next_history._replace(uncounted_bytes=uncounted)
+            self._phase, self._has_failed, self._retry_seconds = _Phase.WATCHING, False, 0.0
+            meter.on_compacted()
+        elif self._phase is _Phase.FAILED:
+            pause = min(max(2 * self._retry_seconds, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
+            wasted = max(now - self._began_at - RETRY_SECONDS_MIN, 0.0)
+            self._retry_at = now + max(pause, RETRY_PER_WASTED_SECOND * wasted)
+            self._phase, self._has_failed, self._retry_seconds = _Phase.WATCHING, True, pause
+        history, stored = self._with_present(self._history, engine), self._stored
+        self._history = history
+        step = max(stored.peak_bytes // PEAK_STEP_DIVISOR, PEAK_STEP_BYTES_MIN)
+        has_changed = (
+            abs(history.peak_bytes - stored.peak_bytes) >= step
+            or abs(history.uncounted_bytes - stored.uncounted_bytes) >= step
+            or history.level != stored.level
+        )
+        if has_changed and buffer.refusal is None:
+            buffer.put(KEY_COMPACTION, history.encode())
+            self._stored = history
+
+    def _with_present(self, history: History, engine: EngineStats) -> History:
+        uncounted, runs = history.uncounted_bytes, engine.runs
+        if runs is not None:
+            # The size of the data may have been an estimate when the uncounted part was derived.
+            values = runs.value_bytes + self._buffer.unflushed_value_bytes
+            uncounted = min(uncounted, max(values - self._last_bytes, 0))
+        # A node can cross the threshold of LOW often, and must not compact its files each time.
+        level = min(history.level, max(self._meter.lasting_level, SpaceLevel.LOW))
+        return History(max(history.peak_bytes, self._last_bytes), uncounted, level)

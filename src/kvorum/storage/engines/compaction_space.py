@@ -23,9 +23,17 @@ def require_space(folder: str, size: int) -> None:
 
 def allocated_bytes(folder: str, suffix: str) -> int:
     """Return the disk space of some files, which a compaction may be removing. Raises `OSError`."""
-    size = 0
+    return file_bytes(folder, suffix)[0]
+
+
+def file_bytes(folder: str, suffix: str) -> tuple[int, int]:
+    """Like `allocated_bytes`, and also return their length, which omits preallocated space."""
+    allocated = length = 0
     with suppress(FileNotFoundError), os.scandir(folder) as files:
         for file in files:
-            with suppress(FileNotFoundError):
-                size += file.stat().st_blocks * BLOCK_BYTES if file.name.endswith(suffix) else 0
-    return size
+            if file.name.endswith(suffix):
+                with suppress(FileNotFoundError):
+                    status = file.stat()
+                    allocated += status.st_blocks * BLOCK_BYTES
+                    length += status.st_size
+    return allocated, length

@@ -15,22 +15,19 @@ scans and files without an exact index rely on the block cache, which can hold l
 Each file describes its own layout, so RocksDB reads it whatever these options are.
 """
 
-import re
 from typing import Final
 
-TABLE_PROPERTIES: Final = "rocksdb.aggregated-table-properties"
+from kvorum.storage.engines.rocksdb_properties import FileContents
+
 EXACT_INDEX_BYTES_MAX: Final = 32 << 20
 
 # A block that is more than 1% full ends before a row that does not fit. Every record exceeds 1%.
 _SEPARATE_BLOCKS: Final = "block_size_deviation=99"
 _EXACT_INDEX: Final = "index_type=kBinarySearchWithFirstKey;index_shortening=kNoShortening"
 _SHORT_INDEX: Final = "index_type=kBinarySearch;index_shortening=kShortenSeparators"
-_BLOCKS: Final = re.compile(r"# data blocks=(\d+)")
-_KEY_BYTES: Final = re.compile(r"raw average key size=(\d+)")
 
 
-def block_options(table_properties: str) -> str:
-    """Return the table options for new files, given the store's property `TABLE_PROPERTIES`."""
-    blocks, key_bytes = _BLOCKS.search(table_properties), _KEY_BYTES.search(table_properties)
-    fits = blocks and key_bytes and int(blocks[1]) * 2 * int(key_bytes[1]) <= EXACT_INDEX_BYTES_MAX
+def block_options(files: FileContents) -> str:
+    """Return the table options for new files, given the contents of the existing ones."""
+    fits = files.blocks * 2 * files.average_key_bytes <= EXACT_INDEX_BYTES_MAX
     return f"{{{_SEPARATE_BLOCKS};{_EXACT_INDEX if fits else _SHORT_INDEX}}}"

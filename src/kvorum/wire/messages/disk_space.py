@@ -11,6 +11,7 @@ class SpaceNotice(Message, tag=440):
     # The largest Raft write that the sender has room for, or None if it has room for any.
     raft_bytes_max: int | None = None
     flushing_bytes: int = 0  # By how much a running flush may raise that limit.
+    is_compacting: bool = False  # Whether the level is below FULL again after a compaction.
 
 
 class DiskUsageNotice(Message, tag=751):
@@ -24,3 +25,4 @@ class DiskUsageNotice(Message, tag=751):
     needed: int
     claimed: int
     wants_reply: bool  # Whether the sender lacks the receiver's notice.
+    recoverable: int = 0

@@ -290,8 +290,27 @@ def test_flush_does_not_wait_for_the_retry_of_a_failed_compaction(
             has_failed.set()
             raise EngineFull("no space for a copy")
 
-    loop = begin(Cramped())
+    loop, results = begin(Cramped()), []
+    loop.flush_threads.request_compaction(results.append)
     assert has_failed.wait(10)
+    loop.run_until(lambda: results == [False])
     loop.run_iteration(b"1", b"2", b"3")
     loop.run_until(lambda: loop.buffer.empty)
     assert loop.engine.get(b"1") is not None
+
+
+def test_compaction_begins_only_on_request_and_continues_after_a_flush(begin: Begin) -> None:
+    steps, results = [], []
+
+    class Compacting(SlowEngine):
+        def compact(self, is_requested: bool) -> bool:
+            steps.append(is_requested)
+            return self.get(b"6") is None
+
+    loop = begin(Compacting())
+    loop.run_iteration(b"1", b"2", b"3")
+    loop.run_until(lambda: loop.buffer.empty)
+    loop.flush_threads.request_compaction(results.append)
+    loop.run_iteration(b"4", b"5", b"6")
+    loop.run_until(lambda: results == [True])
+    assert steps == [True] + [False] * (len(steps) - 1)

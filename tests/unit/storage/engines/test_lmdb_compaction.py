@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvorum.storage import compaction
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.engines import compaction_space, lmdb, online_copy
 from kvorum.storage.engines.lmdb import LmdbEngine
@@ -17,14 +18,14 @@ KEPT |= {b"\x01250" + bytes(600) + b"%02d" % number: b"long key" for number in r
 
 @pytest.fixture
 def engine(tmp_path, monkeypatch):
-    """An engine whose file is nine tenths free."""
-    monkeypatch.setattr(lmdb, "COMPACTION_GAIN_BYTES_MIN", 1 << 20)
+    """An engine whose file is nine tenths free, and whose compaction has begun."""
     monkeypatch.setattr(online_copy, "STEP_RECORDS", 50)
     with closing(LmdbEngine(str(tmp_path / "engine"))) as engine:
         engine.commit([], [], [*sorted(KEPT.items()), (b"\x02", bytes(8_000_000))])
-        assert not engine.compact(False)
         engine.commit([(b"\x02", b"\x03")], [], [])
         assert engine.stats().reusable_bytes >= 8_000_000
+        assert not engine.compact(False), "only the node decides to compact"
+        assert engine.compact(True)
         yield engine
 
 
@@ -69,7 +70,6 @@ def fail(*arguments):
 
 @pytest.mark.parametrize("fault", ["full disk", "missed commit", "missed record", "rename"])
 def test_failed_compaction_keeps_the_old_file(engine, tmp_path, monkeypatch, fault):
-    assert engine.compact(False)
     target = engine._copy.target
     if fault == "full disk":
         monkeypatch.setattr(compaction_space, "free_disk_bytes", lambda folder: 1 << 20)
@@ -103,4 +103,5 @@ def test_blocks_beyond_the_end_of_the_file_are_reusable_but_cause_no_compaction(
     before, extra = engine.stats(), 10 << 20
     monkeypatch.setattr(engine, "_file_space", lambda: (before.used_bytes + extra, extra))
     assert engine.stats().reusable_bytes >= extra
-    assert not engine.compact(False)
+    monkeypatch.setattr(compaction, "REUSABLE_BYTES_MIN", 1 << 20)
+    assert compaction.obsolete_bytes(engine.stats(), 0, 0, compaction.History()) == 0

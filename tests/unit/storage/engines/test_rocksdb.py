@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, contextmanager
 from itertools import count
 from random import Random
@@ -11,11 +11,12 @@ from threading import Event
 import pytest
 import rocksdict
 
-from kvorum.storage.engine import EngineFull
+from kvorum.storage.engine import CHECKSUM_BYTES, EngineFull
 from kvorum.storage.engines import compaction_space, rocksdb, rocksdb_blocks
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.engines.rocksdb_tuning import database_options, family_options, new_cache
 from kvorum.storage.write_buffer import WriteBuffer
+from tests.support.compacting_store import finish_compaction as compact
 from tests.support.fakes.cold_disk import ColdDisk
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
@@ -34,18 +35,13 @@ def default_options():
     return family_options(rocksdb.COMPACTION_RUNS, new_cache())
 
 
-def compact(engine, is_requested=True):
-    has_more = engine.compact(is_requested)
-    while has_more:
-        has_more = engine.compact(False)
-
-
 @pytest.mark.parametrize("reverse", [False, True])
 def test_scan_does_not_step_over_removed_keys_outside_its_range(engine, monkeypatch, reverse):
     engine.commit([], [key for key, _ in ROWS[:1500] + ROWS[1502:]], [])
     impatient = rocksdict.ReadOptions()
     impatient.set_max_skippable_internal_keys(100)  # RocksDB fails a scan that skips more.
     monkeypatch.setattr(rocksdict, "ReadOptions", lambda: impatient)
+    monkeypatch.setattr(rocksdb, "SKIPPED_KEYS_MAX", 100)
     for first, expected in ((1495, ROWS[1500:1502]), (700, [])):
         found = engine.scan_in_thread([(ROWS[first][0], ROWS[first + 10][0])], 9, reverse, 1 << 20)
         assert found == sorted(expected, reverse=reverse)
@@ -69,10 +65,8 @@ def test_compaction_needs_free_space_only_for_the_remaining_data(engine, tmp_pat
         engine.data_bytes = data_bytes
         with pytest.raises(EngineFull):
             compact(engine)
-        assert engine.is_compaction_postponed
     engine.data_bytes = 300_000
     compact(engine)
-    assert not engine.is_compaction_postponed
     assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
     assert engine.scan(b"", b"\xff", 5000) == ROWS[:300]
 
@@ -104,7 +98,7 @@ def test_input_of_a_compaction_is_deleted_although_a_get_was_using_it(
     """A full node flushes nothing more, and its next compaction needs that space."""
 
     def has_one_file():
-        compact(engine, is_requested=False)
+        engine.trim()
         return len(list(tmp_path.glob("*.sst"))) == 1
 
     for _ in range(3):
@@ -117,20 +111,55 @@ def test_input_of_a_compaction_is_deleted_although_a_get_was_using_it(
         wait_until(has_one_file, "the compaction's input remains")
 
 
-def test_removals_rewrite_the_store_only_if_they_slow_down_scans(engine, monkeypatch):
-    def stored_removals():
-        compact(engine, is_requested=False)
-        return sum(file["num_deletions"] for file in engine._db.live_files())
-
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize(
+    ("removed", "scan_ns", "is_waste"),
+    [
+        (ROWS[1:1000], 100_000, True),
+        (ROWS[1::2], 100_000, False),
+        (ROWS[1::2], 10_000_000, True),
+        (ROWS[1:100], 10_000_000, False),
+    ],
+    ids=["many in a row", "scattered", "scattered and slow", "slow for another reason"],
+)
+def test_time_of_scans_is_wasted_only_if_removed_keys_explain_it(
+    engine, monkeypatch, removed, scan_ns, is_waste, reverse
+):
     compact(engine)
-    engine.commit([], [key for key, _ in ROWS[:200]], [])
-    engine._db.flush(True)
-    assert stored_removals() == 200
-    for scan_ns, expected in ((100_000, 200), (10_000_000, 0)):
-        monkeypatch.setattr(rocksdb, "thread_time_ns", count(0, scan_ns).__next__)
-        for _ in range(100):
-            assert engine.scan(b"", b"\xff", 1) == [ROWS[200]]
-        assert stored_removals() == expected
+    engine.commit([], [key for key, _ in removed], [])
+    monkeypatch.setattr(rocksdb, "thread_time_ns", count(0, scan_ns).__next__)
+    expected = sorted({*ROWS[:1001]} - {*removed}, reverse=reverse)[:2]
+    assert engine.scan(b"", ROWS[1001][0], 2, reverse) == expected
+    assert (engine.stats().runs.skipping_ns > 0) == is_waste
+    compact(engine)
+    assert engine.scan(b"", ROWS[1001][0], 2, reverse) == expected
+    assert engine.stats().runs.skipping_ns == 0
+
+
+def test_statistics_count_each_stored_value_once_until_a_compaction(engine):
+    def values():
+        return engine.stats().runs.value_bytes // (len(ROWS[0][1]) - CHECKSUM_BYTES)
+
+    assert values() == 3000
+    compact(engine)
+    engine.commit([], [key for key, _ in ROWS[:500]], ROWS[2000:])
+    assert values() == 4000
+    compact(engine)
+    runs = engine.stats().runs
+    assert (values(), runs.compacted_value_bytes, runs.marker_bytes) == (2500, runs.value_bytes, 0)
+
+
+def test_compaction_that_a_reopening_has_canceled_does_not_count_as_finished(engine, monkeypatch):
+    merge, is_canceled = engine._merge_files, Event()
+    monkeypatch.setattr(engine, "_merge_files", lambda: is_canceled.wait(10) and merge())
+    monkeypatch.setattr(rocksdb, "STALL_PAUSE_SECONDS", 0)
+    assert engine.compact(True)
+    monkeypatch.setattr(rocksdb, "wait", lambda *given: is_canceled.set() or wait(*given))
+    engine._reopen()
+    with pytest.raises(EngineFull, match="reopened"):
+        engine.compact(False)
+    compact(engine)
+    assert engine.scan(b"", b"\xff", 5000) == ROWS
 
 
 def test_engine_can_be_closed_during_a_compaction(engine, tmp_path, monkeypatch):
@@ -202,7 +231,7 @@ def test_scan_of_close_runs_reads_ahead_and_returns_only_their_rows(engine, monk
     engine.commit([], [], rows)
     compact(engine)
     cursor, sizes = engine._cursor, []
-    monkeypatch.setattr(engine, "_cursor", lambda hi, n=0: sizes.append(n) or cursor(hi, n))
+    monkeypatch.setattr(engine, "_cursor", lambda hi, n=0, *_: sizes.append(n) or cursor(hi, n))
     for step, expected in ((20, [rocksdb.IO_BYTES]), (1000, [0, 0, 0])):
         sizes.clear()
         runs = [(key, key + b"\0") for key, _ in rows[::step]]

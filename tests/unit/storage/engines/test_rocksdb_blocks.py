@@ -9,6 +9,7 @@ import pytest
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_BY_TABLE, SPACE_HINTS
 from kvorum.storage.engines import rocksdb, rocksdb_blocks, rocksdb_tuning
 from kvorum.storage.engines.rocksdb import RocksdbEngine
+from tests.support.compacting_store import finish_compaction
 
 LARGE = Random(0).randbytes(200_000)
 CACHE_BYTES = 4 << 20  # RocksDB would divide this into shards of 512 KiB.
@@ -76,8 +77,8 @@ def test_scans_do_not_load_the_large_values_of_another_table(store, is_merged):
     store.add_run(small)
     for run in range(RUNS):
         store.add_run(rows_of(b"a", 1, LARGE, run) + rows_of(b"c", 1, LARGE, run))
-    while is_merged and len(store.engine._db.live_files()) > 1:
-        store.engine.compact(not store.engine.is_compacting)
+    if is_merged:
+        finish_compaction(store.engine)
     store.reopen()
     list_in_pages(store.engine, small)
     assert store.engine.scan(SPACE_HINTS, BEYOND_HINTS, 99) == []
