@@ -69,6 +69,7 @@ from kvorum.model.records.stored_record import record_offset
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.store import Store
+from kvorum.storage.write_pace import UNLIMITED
 
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.leader import RaftLeader
@@ -600,11 +601,12 @@ class RaftLog:
         if SAVE_AFTER_ENTRIES.is_reached_by(self.applied_index - self._saved_applied_index):
             self.save()
 
-    def compact(self, before: int, bytes_max: int) -> bool:
+    def compact(self, before: int, bytes_max: int, disk_share: int = UNLIMITED) -> bool:
         """Forget the ids of puts older than ``before``, and compact the log.
 
         Clients no longer retry such old puts, so their entries are compacted once all replicas have
         them. While the log is larger than ``bytes_max``, newer applied entries are compacted too.
+        So are those that all replicas have, while it is larger than its ``disk_share``.
         Return whether the log still has puts that are newer than ``before``.
         """
         self.saved_put_ids.expire(before)
@@ -613,7 +615,7 @@ class RaftLog:
         if last_point_index < self.last_index and (
             self.last_index - last_point_index >= COMPACTION_ENTRIES_MIN
             or self.last_index == self._last_index_seen
-            or self.size_bytes > bytes_max
+            or self.size_bytes > min(bytes_max, disk_share)
         ):
             points.append(
                 _CompactionPoint(
@@ -636,10 +638,11 @@ class RaftLog:
             for put_id in expired_put_ids:
                 del self.index_by_put_id[put_id]
         while points and points[0].index <= self.applied_index:
-            is_old = expired > 0 and points[0].index <= self.min_match_index
-            if not is_old and self.size_bytes <= bytes_max:
+            is_replicated = points[0].index <= self.min_match_index
+            is_due = is_replicated and (expired > 0 or self.size_bytes > disk_share)
+            if not is_due and self.size_bytes <= bytes_max:
                 break
-            RAFT_LOG_BYTES.note(not is_old)
+            RAFT_LOG_BYTES.note(not is_due)
             point = points.popleft()
             self.compacted_index, self.compacted_term = point.index, point.term
             self.size_bytes -= point.size_bytes

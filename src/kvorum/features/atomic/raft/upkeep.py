@@ -11,6 +11,7 @@ from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, Role
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import ReplicaState
+from kvorum.storage.write_pace import UNLIMITED
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp
 
 # The number of logs that are read from the disk at the same time.
@@ -24,14 +25,16 @@ ELECTIONS_PER_CHECK: Final = 4
 COUNTED_PER_CHECK: Final = 512
 # The periodic check of the Raft logs pauses this long after each batch of logs.
 CHECK_PAUSE_US: Final = 5_000
+# Entries that serve only to recognize retries may take this fraction of the disk.
+LOGS_DISK_DIVISOR: Final = 32
 
 
 class LogUpkeep:
     """Checks this node's active Raft logs in batches."""
 
     __slots__ = (
-        "_check_queue", "_core", "_elections", "_env", "_groups", "_requested_elections",
-        "_resting", "_transfer", "_wake_ups",
+        "_check_queue", "_core", "_disk_share", "_elections", "_env", "_groups",
+        "_requested_elections", "_resting", "_transfer", "_wake_ups",
     )  # fmt: skip
 
     def __init__(
@@ -48,6 +51,7 @@ class LogUpkeep:
         self._wake_ups: list[tuple[int, int]] = []
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
+        self._disk_share = UNLIMITED  # The space for each log during that round of checks.
         # The number of elections that the checks have asked other nodes to start.
         self._requested_elections = 0
 
@@ -73,6 +77,7 @@ class LogUpkeep:
             if partition in groups.logs:
                 groups.active_logs[partition] = None
         if not self._check_queue:
+            self._disk_share = self._share_of_disk() if groups.active_logs else UNLIMITED
             self._check_queue = deque(groups.active_logs)
             self._check_next_batch()
 
@@ -133,6 +138,12 @@ class LogUpkeep:
                     count = min(count, index)
         return count
 
+    def _share_of_disk(self) -> int:
+        """Return the space for each log, if fast writes are about to fill the disk with logs."""
+        logs, limit = self._groups.logs, self._core.space.meter.capacity // LOGS_DISK_DIVISOR
+        is_exceeded = 0 < limit < sum([log.size_bytes for log in logs.values()])
+        return limit // len(logs) if is_exceeded else UNLIMITED
+
     def _check_log(self, partition: int) -> None:
         """Apply and compact one Raft log, and start an election if the log needs a leader."""
         core, groups = self._core, self._groups
@@ -175,7 +186,7 @@ class LogUpkeep:
             elif self._is_stalled(log):
                 self._env.send(leader_id, RaftWakeUp(partition))
         oldest_put_time = groups.put_id_time() - put_id_lifetime_us
-        has_recent_puts = log.compact(oldest_put_time, RAFT_LOG_BYTES.value)
+        has_recent_puts = log.compact(oldest_put_time, RAFT_LOG_BYTES.value, self._disk_share)
         is_busy = log.awaits_compaction_point or self._needs_leader(log)
         is_busy |= groups.retention.enforce(log, core.peer_clocks.wall, len(groups.logs))
         is_busy |= log.history.joined_at != 0

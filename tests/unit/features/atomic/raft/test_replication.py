@@ -410,9 +410,9 @@ def test_periodic_maintenance_visits_raft_logs_in_bounded_batches(
     batches: dict[int, list[int]] = {}
     original = RaftLog.compact
 
-    def recording_compact(log: RaftLog, before: int, bytes_max: int) -> bool:
+    def recording_compact(log: RaftLog, before: int, *limits: int) -> bool:
         batches.setdefault(harness.env.now, []).append(log.partition)
-        return original(log, before, bytes_max)
+        return original(log, before, *limits)
 
     monkeypatch.setattr(RaftLog, "compact", recording_compact)
     harness.node.feature(AtomicTables).upkeep.check_logs()
