@@ -8,8 +8,8 @@ from a thread other than the event loop's.
 
 The storage code is written to tolerate the following effects of a power loss:
 
-- Bytes that were appended since the last `sync` may be garbage, or missing from some point on. If
-  the file was synced before, they may also be missing in the middle.
+- Bytes that were appended since the last `sync` may be garbage, or missing from some point on.
+  Earlier sectors may also read as zeros although later ones have arrived.
 - File creations, renames and removals since the last `sync_folder` may be undone, newest first.
 """
 

@@ -8,7 +8,8 @@ The disk writes pages in any order, and a new segment is started before the prev
 Valid frames, and even entire segments, may therefore follow a torn frame. To handle this, every
 frame records the position up to which the WAL was durable when the frame was written. If a frame
 after the tear says that the missing entries were durable, the WAL is corrupt. Otherwise the missing
-entries count as never synced, and everything after the tear is discarded with them.
+entries count as never synced, and everything after the tear is discarded with them. The tear
+can also be a new segment's header, whose sector then reads as zeros.
 
 A segment consists of a header and one frame for each event loop iteration that wrote something.
 Integers are little-endian:
@@ -131,6 +132,20 @@ def _find_later_frame(data: bytes, offset: int, salt: int, position: int) -> int
     return candidate
 
 
+def _may_report_sync(data: bytes, position: int) -> bool:
+    """Return whether a frame seems to say that entries after ``position`` were synced.
+
+    This is for a segment that has lost its salt, without which no frame can be verified.
+    """
+    offset = data.find(FRAME_MAGIC)
+    while 0 <= offset <= len(data) - FRAME_HEADER_BYTES:
+        _, length, _, first, durable, count = frame_header.unpack_from(data, offset)
+        if position < durable < first and count <= length < len(data):
+            return True
+        offset = data.find(FRAME_MAGIC, offset + 1)
+    return False
+
+
 def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
     if offset > SEGMENT_HEADER_BYTES:
         repair_step = f"truncate the damaged file (truncate -s {offset} {name})"
@@ -145,8 +160,14 @@ def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
     )
 
 
-def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
-    """Return the valid frames of a segment, or None if its header never reached the disk."""
+def read_segment(
+    name: str, data: bytes, data_id: bytes, previous_end: int | None = None
+) -> Segment | None:
+    """Return the valid frames of a segment, or None if its header never reached the disk.
+
+    ``previous_end`` is the last position in the earlier segments, if there are any. The oldest
+    segment has always been synced if it has frames.
+    """
     number = segment_number(name)
     if len(data) < SEGMENT_HEADER_BYTES:
         return None
@@ -156,6 +177,9 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     if crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or magic != SEGMENT_MAGIC:
         if FRAME_MAGIC not in data:
             # A crash interrupted the creation of this segment, before any frame reached the disk.
+            return None
+        is_blank = not any(data[:SEGMENT_HEADER_BYTES])
+        if is_blank and previous_end is not None and not _may_report_sync(data, previous_end):
             return None
         raise _damaged(name, 0, "the header's checksum is wrong")
     if version > SEGMENT_FORMAT:
@@ -238,7 +262,7 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
     lost: list[str] = []
     for index, name in enumerate(names):
         data = files.read(name)
-        segment = read_segment(name, data, data_id)
+        segment = read_segment(name, data, data_id, position if kept else None)
         if segment is None or (kept_names and segment.first != position + 1):
             if segment is not None and segment.first <= position:
                 raise _damaged(
@@ -284,7 +308,7 @@ def _refuse_if_durable(
     ``location`` is the segment name and the offset at which the entries are missing.
     """
     for name in names:
-        segment = read_segment(name, files.read(name), data_id)
+        segment = read_segment(name, files.read(name), data_id, position)
         # A segment without a header was never synced, and so neither was any later segment.
         if segment is not None and segment.durable > position:
             raise _damaged(*location, f"entries {position + 1} to {segment.durable} are missing")

@@ -279,6 +279,36 @@ def test_last_segment_with_unwritten_header_is_ignored() -> None:
         assert open_log(clone)[0].written_position == 3
 
 
+def log_with_blank_header(is_synced: bool) -> Disk:
+    """Return a disk with a in segment 0, and frames behind a lost first sector in segment 1."""
+    files = Disk()
+    log, _ = open_log(files)
+    write(log, (PUT, b"a", b"1"))
+    sync(log)
+    log.rotate()
+    write(log, (PUT, b"b", bytes(600)))
+    if is_synced:
+        sync(log)
+    write(log, (PUT, b"c", b"KVFR" + bytes(range(50))))
+    log.close()
+    files.write(segment_name(1), bytes(512) + files.read(segment_name(1))[512:])
+    return files
+
+
+def test_unsynced_segment_without_its_first_sector_is_discarded() -> None:
+    assert open_log(log_with_blank_header(is_synced=False))[1] == [(PUT, b"a", b"1")]
+
+
+@pytest.mark.parametrize("proof", ["later frame", "known position", "oldest segment"])
+def test_synced_segment_without_its_first_sector_is_reported_as_corruption(proof) -> None:
+    files = log_with_blank_header(is_synced=proof == "later frame")
+    if proof == "oldest segment":
+        files.remove(segment_name(0))
+    with pytest.raises(WalCorrupt, match=segment_name(1)):
+        replay(files, DATA_ID, lambda *entry: None, known=2 * (proof == "known position"))
+    assert segment_name(1) in files.names()
+
+
 def test_missing_header_of_a_synced_wal_segment_is_reported_as_corruption() -> None:
     files = two_segments()
     files.write(segment_name(0), b"")

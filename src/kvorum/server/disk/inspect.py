@@ -150,9 +150,9 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
             continue
         content = files.read(name)
         log_bytes += len(content)
-        segment = read_segment(name, content, identity.data_id)
+        segment = read_segment(name, content, identity.data_id, last if first else None)
         if segment is None:
-            break  # This write-ahead log segment was created, but nothing was ever written to it.
+            break  # This write-ahead log segment was created, but never synced.
         apply_segment(segment, content, buffer.apply_replayed)
         first = first or segment.first
         last = segment.end
