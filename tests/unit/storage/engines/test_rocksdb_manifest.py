@@ -1,4 +1,4 @@
-"""RocksDB does not silently return to an earlier state if its manifest has lost its end."""
+"""A torn entry in RocksDB's manifest is tolerated, whereas the loss of a synced one is damage."""
 
 import shutil
 from contextlib import closing
@@ -9,7 +9,9 @@ import rocksdict
 from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.engines import rocksdb, rocksdb_manifest
 from kvorum.storage.engines.rocksdb import RocksdbEngine
-from kvorum.storage.engines.rocksdb_manifest import CHECK_FILE
+from kvorum.storage.engines.rocksdb_manifest import CHECK_FILE, SECTOR_BYTES
+from kvorum.storage.engines.rocksdb_records import WHOLE
+from tests.support.torn_rocksdb import fragment
 
 ROWS = [(b"\x01%d" % number, b"value") for number in range(3)]
 
@@ -60,6 +62,63 @@ def test_torn_entry_after_the_recorded_prefix_is_tolerated(folder):
     with manifest_of(folder).open("ab") as file:
         file.write(b"\1\2\3")
     assert rows_in(folder) == ROWS
+
+
+def append_entries(folder, count):
+    """Append long entries that change nothing. Return the content, and where the first begins."""
+    synced = manifest_of(folder).read_bytes()
+    # The tag 8,300 is unknown, and in the range that RocksDB ignores. 1,500 bytes follow.
+    entry = fragment(WHOLE, b"\xec\x40\xdc\x0b" + b"x" * 1500)
+    content = bytearray(synced + count * entry)
+    manifest_of(folder).write_bytes(content)
+    return content, len(synced)
+
+
+def lose_sector(folder, content, start, number):
+    end = start - start % SECTOR_BYTES + (number + 1) * SECTOR_BYTES
+    lost = slice(max(start, end - SECTOR_BYTES), end)
+    content[lost] = bytes(len(content[lost]))
+    manifest_of(folder).write_bytes(content)
+
+
+@pytest.mark.parametrize("sector", range(3))
+@pytest.mark.parametrize(("entries", "has_check"), [(1, True), (2, True), (1, False)])
+def test_partly_written_entry_is_removed(folder, sector, entries, has_check):
+    lose_sector(folder, *append_entries(folder, entries), sector)
+    if not has_check:
+        (folder / CHECK_FILE).unlink()
+    assert rows_in(folder) == ROWS
+
+
+@pytest.mark.parametrize("sector", range(2))
+def test_lost_sector_before_the_last_entry_is_damage_without_a_check_file(folder, sector):
+    content, start = append_entries(folder, 2)
+    lose_sector(folder, content, start, sector)
+    (folder / CHECK_FILE).unlink()
+    with pytest.raises(EngineDamaged, match=manifest_of(folder).name):
+        rows_in(folder)
+    assert manifest_of(folder).read_bytes() == content
+
+
+@pytest.mark.parametrize("offset", [0, 6, 700], ids=["checksum", "type", "data"])
+def test_flipped_bit_after_the_recorded_prefix_is_damage(folder, offset):
+    content, start = append_entries(folder, 1)
+    content[start + offset] ^= 4
+    manifest_of(folder).write_bytes(content)
+    with pytest.raises(EngineDamaged, match=manifest_of(folder).name):
+        rows_in(folder)
+
+
+def test_intact_entry_with_a_sector_of_zeros_is_kept(tmp_path):
+    """An entry contains the first and the last key of a sorted file."""
+    rows = [(b"\1" + bytes(3 * SECTOR_BYTES), bytes(rocksdb.BUFFERED_BYTES_MAX))]
+    with closing(RocksdbEngine(str(tmp_path))) as engine:
+        earlier_check = (tmp_path / CHECK_FILE).read_bytes()
+        engine.commit([], [], rows)
+        engine.trim()
+    (tmp_path / CHECK_FILE).write_bytes(earlier_check)
+    assert bytes(2 * SECTOR_BYTES) in manifest_of(tmp_path).read_bytes()
+    assert rows_in(tmp_path) == rows
 
 
 @pytest.mark.parametrize("start", [0, 8, 16, 20])
