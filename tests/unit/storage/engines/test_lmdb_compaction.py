@@ -1,5 +1,6 @@
 """LMDB shrinks its file while it is in use, and loses nothing if that fails."""
 
+import os
 import shutil
 from contextlib import closing
 from random import Random
@@ -89,7 +90,10 @@ def test_failed_compaction_keeps_the_old_file(engine, tmp_path, monkeypatch, fau
 
 
 def test_rename_that_cannot_be_synced_is_a_permanent_failure(engine, monkeypatch):
-    monkeypatch.setattr(lmdb, "sync_path", fail)
+    sync_path = lmdb.sync_path
+    monkeypatch.setattr(
+        lmdb, "sync_path", lambda path: fail() if os.path.isdir(path) else sync_path(path)
+    )
     with pytest.raises(EngineFailed) as raised:
         finish(engine)
     assert not isinstance(raised.value, EngineFull)
