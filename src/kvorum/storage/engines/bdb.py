@@ -42,7 +42,9 @@ CACHE_BYTES: Final = 64 << 20
 LOG_FILE_BYTES: Final = 16 << 20
 # `trim` runs a checkpoint after this much has been written to the transaction log.
 CHECKPOINT_KIB: Final = 32 << 10
-PAGE_BYTES: Final = 8192
+# Recovery cannot repair a page that a power loss has torn, so a page is no larger than the unit in
+# which the kernel writes files. An existing file keeps its page size.
+PAGE_BYTES: Final = 4096
 REOPEN_PAUSE_SECONDS: Final = 2.0  # The pause between attempts to reopen the environment.
 # The maximum number of locks. It is high because a commit holds one lock for each page that it
 # changes.
