@@ -3,12 +3,15 @@
  * The control file KVORUM_TEST_SHIM holds three 64-bit numbers. It is mapped into memory, so that
  * a test can change it while the node runs. The first number is a mask. The flag 1 makes every sync
  * fail. The flags 2 and 4 make writes and reads fail for files below the directory KVORUM_TEST_DISK.
+ * The flag 8 stops the process at each sync of such a file, after printing "sync" and the descriptor.
  * The other numbers are a process id, and the seconds that are added to that process's wall clock.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <pthread.h>
+#include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,23 +39,43 @@ static int failing(void) {
     return 1;
 }
 
-static int fails(int what, int file) {
+static int applies(int what, int file) {
     if (!control || !(*control & what)) return 0;
     const char *folder = getenv("KVORUM_TEST_DISK");
     char link[32], path[4096];
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     ssize_t length = readlink(link, path, sizeof path);
     size_t least = folder ? strlen(folder) : sizeof path;
-    if (length <= (ssize_t)least || memcmp(path, folder, least)) return 0;
+    return length > (ssize_t)least && !memcmp(path, folder, least);
+}
+
+static int fails(int what, int file) {
+    if (!applies(what, file)) return 0;
     errno = EIO;
     return 1;
+}
+
+static void stop_at_sync(int file) {
+    static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
+    if (!applies(8, file)) return;
+    pthread_mutex_lock(&turn);
+    dprintf(STDOUT_FILENO, "sync %d\n", file);
+    raise(SIGSTOP);
+    pthread_mutex_unlock(&turn);
+}
+
+/* A write to a file that was opened with O_DSYNC includes a sync. */
+static ssize_t finish(int what, int file, ssize_t result) {
+    if (what == 2 && result > 0 && applies(8, file) && fcntl(file, F_GETFL) & O_DSYNC)
+        stop_at_sync(file);
+    return result;
 }
 
 #define FAILING(what, name, declared, given)                             \
     ssize_t name declared {                                             \
         static ssize_t (*real) declared;                                \
         if (!real) real = (ssize_t (*) declared)dlsym(RTLD_NEXT, #name); \
-        return fails(what, file) ? -1 : real given;                     \
+        return fails(what, file) ? -1 : finish(what, file, real given); \
     }
 
 FAILING(2, write, (int file, const void *data, size_t size), (file, data, size))
@@ -77,11 +100,13 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 int fdatasync(int file) {
     static int (*real)(int);
     if (!real) real = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
+    stop_at_sync(file);
     return failing() ? -1 : real(file);
 }
 
 int fsync(int file) {
     static int (*real)(int);
     if (!real) real = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
+    stop_at_sync(file);
     return failing() ? -1 : real(file);
 }

@@ -17,6 +17,7 @@ from struct import Struct
 
 SOURCE = Path(__file__).with_name("shim.c")
 SYNCS, WRITES, READS = 1, 2, 4
+_STOPS = 8
 _failures = Struct("<q")
 _clock = Struct("<qq")
 
@@ -37,6 +38,10 @@ class Shim:
     def fail(self, what: int) -> None:
         """Set the failing operations to a bit mask of ``SYNCS``, ``WRITES`` and ``READS``."""
         self._write(0, _failures.pack(what))
+
+    def stop_at_syncs(self) -> None:
+        """Make each sync print ``sync DESCRIPTOR``, and then stop the process with SIGSTOP."""
+        self._write(0, _failures.pack(_STOPS))
 
     def set_clock(self, pid: int, ahead_seconds: int) -> None:
         """Shift the wall clock of one process. All other clocks are then correct."""

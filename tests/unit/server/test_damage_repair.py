@@ -8,9 +8,10 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
+from rocksdict import DBRecoveryMode
 
 from kvorum.base.config import NodeConfig
-from kvorum.errors import KvorumError, SettingsInvalid
+from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.protocol.health.repair import RepairState
 from kvorum.protocol.health.source_check import OldFiles
 from kvorum.protocol.health.verdict import Verdict
@@ -21,8 +22,11 @@ from kvorum.server.disk.datadir import DataDamaged, open_data
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.damage_report import DamageReport, RepairStage, Source, write_damage_report
 from kvorum.storage.engine import EngineDamaged
+from kvorum.storage.engines import rocksdb
+from kvorum.storage.engines.rocksdb_tuning import database_options
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
+from tests.support.torn_rocksdb import append_torn_commit
 
 FLUSHED, LOGGED = b"\4flushed", b"\4logged"
 B, C = (Source(member, f"0{member}", 1, "ff", 0) for member in (2, 3))
@@ -52,13 +56,25 @@ class Directory:
         assert opened.close(0)
         (self.path / "store/clean-stop").unlink()
 
+    def fill_and_crash(self):
+        """Fill a RocksDB store, and leave its commits in its log, which closing would empty."""
+        opened = self.open("rocksdb")
+        opened.store.put(FLUSHED, b"value")
+        assert drain(opened.store.buffer)
+        opened.store.put(LOGGED, b"value")
+        assert opened.store.end_turn()
+        crashed = shutil.copytree(self.path, self.path.with_name("crashed"))
+        assert opened.close(0)
+        shutil.rmtree(self.path)
+        crashed.rename(self.path)
+
     def cut_log(self):
         os.truncate(max(self.path.glob("store/log-*")), 40)
 
     def lose_engine(self):
         os.truncate(self.path / "engine/data.mdb", 100)
 
-    def prepare(self, verdict=Verdict.REFILL, sources=((B, C),)):
+    def prepare(self, verdict=Verdict.REFILL, sources=((B, C),), run_survey=None):
         """Open the directory as a starting node does."""
         self.repair = DamageRepair(self.path, self.topology, 1, NodeConfig())
         while True:
@@ -66,7 +82,7 @@ class Directory:
                 self.open().close(0)
                 return
             except DataDamaged as damage:
-                self.repair.prepare_start(damage, partial(conclude, verdict, sources))
+                self.repair.prepare_start(damage, run_survey or partial(conclude, verdict, sources))
 
     def finish_refill(self, outcome):
         """Return the part of the node that describes the damage in status."""
@@ -235,6 +251,40 @@ def test_single_node_starts_with_what_it_has_or_refuses(tmp_path):
     with pytest.raises(DataDamaged):
         directory.prepare()
     assert not list(tmp_path.glob("*/damaged"))
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_torn_rocksdb_log_that_an_earlier_release_has_refused_opens_unless_it_is_damaged(
+    tmp_path, monkeypatch, nodes, is_damaged
+):
+    def options_of_0_9_0():
+        options = database_options()
+        options.set_wal_recovery_mode(DBRecoveryMode.tolerate_corrupted_tail_records())
+        return options
+
+    def postpone(survey, on_obstacles):
+        raise NotNow("the other owners cannot use their files either")
+
+    directory, folder = Directory(tmp_path / "a", nodes), tmp_path / "a/engine-rocksdb"
+    directory.fill_and_crash()
+    if is_damaged:
+        log = max(folder.glob("*.log"))
+        log.write_bytes(log.read_bytes().replace(b"value", b"valve"))
+    append_torn_commit(folder)
+    with monkeypatch.context() as patch:
+        patch.setattr(rocksdb, "database_options", options_of_0_9_0)
+        with pytest.raises(DataDamaged if nodes == 1 else NotNow):
+            directory.prepare(run_survey=postpone)
+    assert directory.repair.stored_report().is_in_place == (nodes > 1)
+    if is_damaged:
+        with pytest.raises(DataDamaged if nodes == 1 else NotNow):
+            directory.prepare(run_survey=postpone)
+    else:
+        directory.prepare(run_survey=postpone)
+        opened = directory.open()
+        assert (opened.store.get(FLUSHED), opened.store.get(LOGGED)) == (b"value", b"value")
+        opened.close(0)
 
 
 def test_node_at_its_limit_of_refills_runs_on_its_files_or_refuses_to_start(directory):
