@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from kvorum.model.keyspace import KEY_NOTE_REAPED
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.engine import MAX_KEY_BYTES, SCAN_BYTES, Engine
-from kvorum.storage.engines import lmdb, online_copy
+from kvorum.storage.engines import online_copy
 from kvorum.storage.engines.lmdb import LmdbEngine
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.engines.mysql import MysqlEngine
@@ -187,7 +187,6 @@ class EngineAgainstDict(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
         self.patch = pytest.MonkeyPatch()
-        self.patch.setattr(lmdb, "COMPACTION_GAIN_BYTES_MIN", 1)
         self.patch.setattr(online_copy, "STEP_RECORDS", 40)
         self.folder = Path(mkdtemp(prefix="kvorum-engine-"))
         self.engine = OPENERS[self.name](self.folder)
