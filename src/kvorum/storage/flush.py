@@ -4,9 +4,12 @@ Chunks are small because a commit can delay reads for its whole duration, and be
 record stops falling at about a thousand records. A partially flushed memtable is harmless: reads
 check the memtable first, and the write-ahead log (WAL) is replayed after a crash. The server runs
 the flush in a thread, while the simulator and the tests call `drain`.
+
+Removing records takes disk space before it frees any, because an engine logs or copies the pages
+that it changes. A chunk for which the disk has no room is therefore committed in parts.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse, pairwise
 from struct import Struct
 from typing import Final
@@ -15,6 +18,7 @@ from kvorum.base.thresholds import FLUSH_CHUNK_RECORDS
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_FLUSHED, SPACE_GENERATIONS, SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import Engine, Ranges
+from kvorum.storage.engines.error_classification import EngineOutOfSpace
 from kvorum.storage.layout import RecordLayout
 from kvorum.storage.stored_keys import table_bound
 from kvorum.storage.write_buffer import (
@@ -67,7 +71,7 @@ class MemtableFlush:
             SPACE_GENERATIONS, _BEYOND_GENERATIONS, len(frozen.entries)
         ):
             self._keys = chain(filterfalse(set(last).__contains__, self._keys), last)
-        self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
+        self._chunk: list[bytes] = []  # The chunk's keys that have yet to be committed.
         self._remaining = len(frozen.entries)
         self.chunk_records = FLUSH_CHUNK_RECORDS.value
         self._trusted = layout.engine.capabilities.trusted
@@ -97,9 +101,12 @@ class MemtableFlush:
             self._layout.engine.commit(*self._summary)
             self._summary = None
         if self._drops:
-            self._step_drop()
+            # Adjacent records share their pages, so these chunks need not shrink on a slow disk.
+            _commit_what_fits(self._step_drop, FLUSH_CHUNK_RECORDS.value)
         else:
-            self._step_entries()
+            if not self._chunk:
+                self._fill_chunk()
+            _commit_what_fits(self._step_entries, len(self._chunk))
         self._update_state()
 
     def _update_state(self) -> None:
@@ -107,28 +114,26 @@ class MemtableFlush:
             assert self._summary is None, "no flush ends without its summary"
             self._frozen.state = MemtableState.FLUSHED
 
-    def _step_entries(self) -> None:
-        if not self._chunk:
-            self._fill_chunk()
+    def _step_entries(self, count: int) -> None:
         deletes: list[bytes] = []
         puts: list[tuple[bytes, bytes]] = []
         value_bytes = 0
-        for key in self._chunk:
+        for key in sorted(self._chunk[:count]):
             entry = self._entries[key]
             value_bytes += len(entry)
             if not entry:
                 deletes.append(key)
             else:
                 puts.append((key, entry if self._trusted else add_checksum(key, entry)))
-        left = self._remaining - len(self._chunk)
+        left = self._remaining - count
         assert left >= 0, "no key is flushed twice"
-        assert self._chunk or not left, "the sorted keys include every entry"
+        assert count or not left, "the sorted keys include every entry"
         last = not left and self._marker
         if last:
             puts.insert(0, (KEY_FLUSHED, self._marker))
         self._layout.commit(deletes, puts)
         self._frozen.value_bytes -= value_bytes
-        self._chunk = []
+        del self._chunk[:count]
         self._remaining = left
         if last:
             self._marker = b""
@@ -141,19 +146,28 @@ class MemtableFlush:
             if len(self._chunk) == self.chunk_records or size >= CHUNK_BYTES:
                 FLUSH_CHUNK_RECORDS.note(size < CHUNK_BYTES)
                 break
-        self._chunk.sort()
 
-    def _step_drop(self) -> None:
-        """Remove one chunk of rows from the engine, for the first of the remaining drops."""
+    def _step_drop(self, count: int) -> None:
+        """Remove up to ``count`` rows from the engine, for the first of the remaining drops."""
         tables, ranges = self._drops[0]
-        # Adjacent records share their pages, so these chunks need not shrink on a slow disk.
-        ranges = self._layout.drop_chunk(ranges, FLUSH_CHUNK_RECORDS.value)
+        ranges = self._layout.drop_chunk(ranges, count)
         if ranges:
             self._drops[0] = (tables, ranges)
             return
         for table in tables:
             self._layout.forget_if_empty(table)
         del self._drops[0]
+
+
+def _commit_what_fits(commit: Callable[[int], None], count: int) -> None:
+    """Commit ``count`` rows, and halve that number for as long as the disk has no room for them."""
+    while True:
+        try:
+            return commit(count)
+        except EngineOutOfSpace:
+            count //= 2
+            if not count:
+                raise
 
 
 def _grouped_by_table(keys: Iterator[bytes]) -> Iterator[bytes]:

@@ -21,6 +21,17 @@ def require_space(folder: str, size: int) -> None:
         raise EngineFull(f"it needs {needed:,} bytes of free disk space, but has only {free:,}")
 
 
+def free_bytes_for_commit(folder: str) -> int:
+    """Return the free disk space, or raise `EngineFull`.
+
+    The error is transient, so that the node itself finds out if the folder was moved or removed.
+    """
+    try:
+        return free_disk_bytes(folder)
+    except OSError as error:
+        raise EngineFull(f"the free disk space cannot be determined: {error}") from error
+
+
 def allocated_bytes(folder: str, suffix: str) -> int:
     """Return the disk space of some files, which a compaction may be removing. Raises `OSError`."""
     return file_bytes(folder, suffix)[0]

@@ -30,7 +30,9 @@ _SYSTEM: Final = {
         errno.EMFILE, errno.ENFILE, errno.ENOMEM,
     )
 }  # fmt: skip
-_FULL: Final = frozenset(("ENOSPC", "EDQUOT", "SQLITE_FULL", "DBNoSpaceError"))
+_FULL: Final = frozenset(
+    ("ENOSPC", "EDQUOT", "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE", "DBNoSpaceError")
+)
 _DAMAGE: Final = frozenset((
     "CorruptedError", "PageNotFoundError", "InvalidError", "BadTxnError", "BadDbiError",  # LMDB
     "PageFullError", "CursorFullError",
@@ -79,6 +81,16 @@ _ADVICE: Final = {
 }
 
 
+class EngineOutOfSpace(EngineFull):
+    """The disk has no room for an operation. A smaller commit may succeed at once."""
+
+    def __init__(self, engine: str, cause: str) -> None:
+        super().__init__(
+            f"{engine} is out of disk space: {cause}. Free some space; writing then resumes "
+            "automatically"
+        )
+
+
 def failure(engine: str, operation: str, error: Exception, folder: str = "") -> EngineFailed:
     """Convert an error of an engine's library to `EngineFull` (transient) or `EngineFailed`.
 
@@ -89,10 +101,7 @@ def failure(engine: str, operation: str, error: Exception, folder: str = "") -> 
     cause = str(error) if isinstance(error, OSError) or not error.args else str(error.args[-1])
     cause += "".join(text for identifier, text in _ADVICE.items() if identifier in identifiers)
     if identifiers & _FULL or (identifiers & _IO_ERRORS and is_full(folder)):
-        return EngineFull(
-            f"{engine} is out of disk space: {cause}. Free some space; writing then resumes "
-            "automatically"
-        )
+        return EngineOutOfSpace(engine, cause)
     is_permanent = not identifiers.isdisjoint(_PERMANENT[operation])
     is_damage = bool(identifiers & _DAMAGE) or (operation == READ and "EIO" in identifiers)
     if is_damage and identifiers.isdisjoint(_LACK_OF_RESOURCES):
