@@ -28,13 +28,13 @@ def rocksdb_options(engine: Any, folder: Path) -> object:
 
 
 def sqlite_options(engine: Any, folder: Path) -> object:
-    names = ("journal_mode", "synchronous", "fullfsync", "cache_size", "journal_size_limit")
+    names = ("journal_mode", "synchronous", "fullfsync", "cache_size", "secure_delete")
     options = [
         connection.execute(f"PRAGMA {name}").fetchone()[0]
         for connection in (engine._writer, engine._reader)
         for name in names
     ]
-    assert options == 2 * ["wal", 2, 1, -64 << 10, 64 << 20]
+    assert options == 2 * ["wal", 2, 1, -64 << 10, 2]
     return options
 
 
@@ -43,7 +43,7 @@ def bdb_options(engine: Any, folder: Path) -> object:
 
     env = engine._env
     assert env.log_get_config(db.DB_LOG_AUTO_REMOVE)
-    return env.get_cachesize(), env.get_lg_max(), env.get_lk_max_locks(), engine._db.get_pagesize()
+    return env.get_cachesize(), env.get_lk_max_locks(), engine._db.get_pagesize()
 
 
 @pytest.mark.parametrize(
