@@ -76,7 +76,8 @@ def write(data: Path, engine: str) -> None:
     rocksdb.BUFFERED_BYTES_MAX = 0
     if engine == "bdb":
         bdb = import_module("kvorum.storage.engines.bdb")
-        bdb.LOG_FILE_BYTES, bdb.CHECKPOINT_KIB = 128 << 10, 1
+        bdb.LOG_FILE_BYTES_MIN = bdb.LOG_FILE_BYTES_MAX = 128 << 10
+        bdb.CHECKPOINT_BYTES = 1 << 10
     writer = Writer()
     for _ in range(STARTS):
         opened = start(data, engine)

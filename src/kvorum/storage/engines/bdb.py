@@ -5,6 +5,10 @@ This module works around the following pitfalls:
 - A read blocks on pages that a transaction has changed, and a plain cursor blocks the transaction
   in turn. Reads therefore use snapshots, which take no locks.
 - A checkpoint would delay a commit for a long time, so `trim` runs checkpoints between flushes.
+  The log is removed only after a checkpoint, which needs free space itself. A commit therefore
+  begins with one if the log has grown to a part of the free space.
+- The log has each value that a commit removes or replaces, even if the commit then fails. A commit
+  that would fill the disk in this way is refused before it begins.
 - With Berkeley DB's checksums enabled, every read of a damaged page makes the whole environment
   unusable. They are therefore disabled, and the write buffer's CRC detects corrupt records.
 - After some errors, the environment refuses all operations until it is reopened with recovery.
@@ -13,7 +17,7 @@ This module works around the following pitfalls:
 """
 
 import os
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from threading import Lock
 from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Final
@@ -31,7 +35,15 @@ from kvorum.storage.engine import (
     Ranges,
     Rows,
 )
-from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
+from kvorum.storage.engines.compaction_space import allocated_bytes, free_bytes_for_commit
+from kvorum.storage.engines.error_classification import (
+    COMMIT,
+    OPEN,
+    READ,
+    EngineOutOfSpace,
+    failure,
+)
+from kvorum.storage.key_ranges import size_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -39,9 +51,23 @@ if TYPE_CHECKING:
 NAME: Final = "Berkeley DB"
 DATA_FILE: Final = "records.db"
 CACHE_BYTES: Final = 64 << 20
-LOG_FILE_BYTES: Final = 16 << 20
+# Large log files are faster, but the newest one is never removed. A new file therefore gets at most
+# a fraction of the free disk space.
+LOG_FILE_BYTES_MIN: Final = 1 << 20
+LOG_FILE_BYTES_MAX: Final = 16 << 20
+LOG_FILE_SPACE_DIVISOR: Final = 64
 # `trim` runs a checkpoint after this much has been written to the transaction log.
-CHECKPOINT_KIB: Final = 32 << 10
+CHECKPOINT_BYTES: Final = 32 << 20
+# A checkpoint is also due at this fraction of the free disk space. If another program takes that
+# space, the checkpoint must fit into the part of the ballast that the node then releases.
+LOG_SPACE_DIVISOR: Final = 16
+REMOVAL_SPACE_DIVISOR: Final = 4  # A flush removes at most this fraction of it in one commit.
+# The log's headers add less than this fraction to large values, and about this much to each row.
+LOG_OVERHEAD_DIVISOR: Final = 8
+ROW_LOG_BYTES: Final = 256
+# New small values split pages, which are logged too. This factor covers them and the new pages.
+SPLIT_FACTOR: Final = 4
+CHECKPOINT_KIB_MAX: Final = (1 << 31) - 1  # The binding takes a C int.
 # Recovery cannot repair a page that a power loss has torn, so a page is no larger than the unit in
 # which the kernel writes files. An existing file keeps its page size.
 PAGE_BYTES: Final = 4096
@@ -99,7 +125,7 @@ class BdbEngine(Engine):
         # Typed as Any, because the binding has no type annotations.
         self._env: Any = db.DBEnv()
         self._env.set_cachesize(0, CACHE_BYTES)
-        self._env.set_lg_max(LOG_FILE_BYTES)
+        self._env.set_lg_max(LOG_FILE_BYTES_MIN)
         self._env.set_lk_max_locks(LOCKS_MAX)
         self._env.set_lk_max_objects(LOCKS_MAX)
         self._env.set_lk_detect(db.DB_LOCK_DEFAULT)
@@ -172,6 +198,7 @@ class BdbEngine(Engine):
             with self._read_lock:
                 self._reopen_if_unusable()
         try:
+            self._make_room(drops, deletes, puts)
             txn = self._env.txn_begin()
             try:
                 for lo, hi in drops:
@@ -190,6 +217,59 @@ class BdbEngine(Engine):
             with self._read_lock:
                 self._reopen_if_unusable()
             raise failed from error
+
+    def _free_bytes(self) -> int:
+        return free_bytes_for_commit(self._folder)
+
+    def _checkpoint(self, log_bytes: int) -> None:
+        """Run a checkpoint and remove the old log, if this much was logged since the last one."""
+        self._env.txn_checkpoint(min(log_bytes >> 10, CHECKPOINT_KIB_MAX))
+
+    def _make_room(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
+        """Raise `EngineOutOfSpace` unless a commit and its checkpoint fit into the free space."""
+        needed, free = self._needed_bytes(drops, deletes, puts), self._free_bytes()
+        file_bytes = max(free // LOG_FILE_SPACE_DIVISOR, LOG_FILE_BYTES_MIN)
+        self._env.set_lg_max(min(file_bytes, LOG_FILE_BYTES_MAX))
+        # The other half is for the pages of earlier commits, which may be only in the cache.
+        if needed <= free // 2:
+            self._checkpoint(free // LOG_SPACE_DIVISOR)
+            return
+        self._checkpoint(0)
+        if (free := self._free_bytes()) < needed:
+            raise EngineOutOfSpace(NAME, f"a commit needs {needed:,} bytes, but {free:,} are free")
+
+    def _needed_bytes(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> int:
+        """Estimate the disk space of a commit.
+
+        The margins omit the largest value, because a flush can divide its commits but not a value.
+        """
+        replaced = [self._stored_bytes(key) for key, _ in puts]
+        removed = replaced + [self._stored_bytes(key) for key in deletes]
+        added = [max(len(put[1]) - old, 0) for put, old in zip(puts, replaced, strict=True)]
+        logged = sum(removed) + sum([self._range_bytes(lo, hi) for lo, hi in drops]) + size_of(puts)
+        needed = logged + logged // LOG_OVERHEAD_DIVISOR + ROW_LOG_BYTES * len(removed)
+        needed += SPLIT_FACTOR * (sum(added) - max(added, default=0))
+        # Only a flush removes more than one scan returns. It must leave space for the node's log.
+        if sum(removed) - max(removed, default=0) > SCAN_BYTES:
+            needed = max(needed, REMOVAL_SPACE_DIVISOR * sum(removed))
+        return needed
+
+    def _stored_bytes(self, key: bytes) -> int:
+        """Return the size of a key's value without reading it, or 0 if the key does not exist."""
+        try:
+            return int(self._db.get_size(key))
+        except db.DBNotFoundError:
+            return 0
+
+    def _range_bytes(self, lo: bytes, hi: bytes) -> int:
+        """Return about how much the removal of a range will log."""
+        size = 0
+        with closing(self._db.cursor()) as cursor:
+            row = cursor.set_range(lo, **_KEY_ONLY) if lo < hi else None
+            while row and row[0] < hi:
+                size += cursor.get_current_size() + ROW_LOG_BYTES
+                row = cursor.next(**_KEY_ONLY)
+        return size
 
     def _drop(self, txn: Any, lo: bytes, hi: bytes) -> None:
         cursor = self._db.cursor(txn)
@@ -230,20 +310,23 @@ class BdbEngine(Engine):
             with self._read_lock:
                 self._reopen_if_unusable()
         try:
-            self._env.txn_checkpoint(CHECKPOINT_KIB)
+            self._checkpoint(min(self._free_bytes() // LOG_SPACE_DIVISOR, CHECKPOINT_BYTES))
         except db.DBError as error:
             raise failure(NAME, COMMIT, error, self._folder) from error
 
     @override
     def stats(self) -> EngineStats:
         try:
-            with os.scandir(self._folder) as files:
-                used = sum(map(_size_of, files))
+            files = allocated_bytes(self._folder, "")
         except OSError as error:
             raise EngineFailed(
                 f"cannot determine the size of Berkeley DB's files: {error}"
             ) from error
-        return EngineStats(self._count(), used, 0)
+        with self._snapshot() as txn:
+            # New pages may be only in the cache, and will take the place of the log.
+            pages = self._db.stat(db.DB_FAST_STAT, txn)
+        used = pages["pagecnt"] * pages["pagesize"]
+        return EngineStats(self._count(), used, 0, temporary_bytes=max(files - used, 0))
 
     def _count(self) -> int:
         """Estimate the number of records without reading any values.
@@ -286,14 +369,6 @@ class BdbEngine(Engine):
             for _ in range(2):
                 self._env.txn_checkpoint(0, 0, db.DB_FORCE)
             self._env.close()
-
-
-def _size_of(file: "os.DirEntry[str]") -> int:
-    try:
-        return file.stat().st_size
-    except FileNotFoundError:
-        # The file no longer exists, because Berkeley DB may remove old log files at any time.
-        return 0
 
 
 def _sample_keys(cursor: Any, start: bytes) -> list[bytes]:
