@@ -241,6 +241,18 @@ def test_sqlite_file_locked_by_another_program_is_a_transient_error(tmp_path: Pa
     engine.close()
 
 
+@pytest.mark.parametrize("name", ["sqlite", pytest.param("bdb", marks=requires("bdb"))])
+def test_moved_folder_is_a_transient_error_for_a_commit(name: str, tmp_path: Path) -> None:
+    """A permanent error would hide the cause, which the node reports at its next check."""
+    with closing(open_engine(name, str(tmp_path / "engine"), "")) as engine:
+        (tmp_path / "engine").rename(tmp_path / "moved")
+        with pytest.raises(EngineFull):
+            engine.commit([], [], [ROW])
+        (tmp_path / "moved").rename(tmp_path / "engine")
+        engine.commit([], [], [ROW])
+        assert engine.get(ROW[0]) == ROW[1]
+
+
 NO_FILES = """
 import os, resource, sys
 from kvorum.server.disk.engine_registry import find_engine, open_engine

@@ -28,7 +28,16 @@ DISK_BYTES = 128 << 20
 VALUE_BYTES = 40_000
 RESTART_SECONDS = 30
 TIMEOUT_SECONDS = 120
-FILE_SYSTEMS = ["ext4", *(pytest.param(name, marks=requires(name)) for name in ("xfs", "btrfs"))]
+
+
+def setups(*engines):
+    """Return each engine on ext4, and the two main ones on the other file systems too."""
+    return [
+        pytest.param(name, engine, marks=requires(*{name, engine} & {"xfs", "btrfs", "bdb"}))
+        for name in ("ext4", "xfs", "btrfs")
+        for engine in engines
+        if name == "ext4" or engine in ("lmdb", "rocksdb")
+    ]
 
 
 @contextmanager
@@ -110,8 +119,7 @@ def assert_writes_resume(client):
 
 
 @pytest.mark.parametrize("remedy", ["delete keys", "let them expire", "drop a table", "add nodes"])
-@pytest.mark.parametrize("engine", ["lmdb", "rocksdb"])
-@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+@pytest.mark.parametrize(("file_system", "engine"), setups("lmdb", "rocksdb", "sqlite", "bdb"))
 def test_full_cluster_restarts_and_recovers(file_system, engine, remedy, tmp_path):
     with (
         on_disks(file_system, engine, tmp_path) as cluster,
@@ -147,12 +155,43 @@ def test_full_cluster_restarts_and_recovers(file_system, engine, remedy, tmp_pat
             assert_stored(client, "logs", logs)
 
 
-@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
-def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_disks(
-    file_system, tmp_path
-):
+@pytest.mark.parametrize(
+    "engine", ["lmdb", "rocksdb", "sqlite", pytest.param("bdb", marks=requires("bdb"))]
+)
+def test_overwrites_with_small_values_make_room_on_nearly_full_disks(engine, tmp_path):
+    """A full node refuses them too, so a few deletes must come first."""
+
+    def shrink(keys):
+        with suppress(KvorumError):
+            return client.table("logs").set_many(dict.fromkeys(keys, b"small"), w=3, sloppy=False)
+        return None
+
     with (
-        on_disks(file_system, "lmdb", tmp_path, 2 * DISK_BYTES) as cluster,
+        on_disks("ext4", engine, tmp_path) as cluster,
+        cluster.connect(timeout_seconds=30) as client,
+    ):
+        client.create_table("logs")
+        logs = fill(cluster)
+        deleted, shrunk, kept = logs[::10], logs[1::2], logs[2::10]
+        client.table("logs").delete_many(deleted)
+        wait_for("the overwrites", partial(shrink, shrunk), TIMEOUT_SECONDS)
+        # These values need twice the room that the deletes have made.
+        for number in range(len(deleted) // 10):
+            write_strictly = partial(write, client, "logs", batch(number), w=3, sloppy=False)
+            wait_for("writes", write_strictly, TIMEOUT_SECONDS)
+        assert_writes_resume(client)
+        assert_stored(client, "logs", kept)
+        assert {found.value for found in client.table("logs").get_many(shrunk)} == {b"small"}
+
+
+@pytest.mark.parametrize(("file_system", "engine"), setups("lmdb", "sqlite", "bdb"))
+def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_disks(
+    file_system, engine, tmp_path
+):
+    # A file of Berkeley DB's log takes a third of the ballast that a smaller disk releases.
+    size = (3 if engine == "bdb" else 2) * DISK_BYTES
+    with (
+        on_disks(file_system, engine, tmp_path, size) as cluster,
         cluster.connect() as client,
     ):
         client.create_table("logs")

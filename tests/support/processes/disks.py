@@ -3,6 +3,8 @@
 import fcntl
 import os
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from shutil import copyfile, disk_usage
 from struct import Struct
@@ -15,6 +17,17 @@ WITHOUT_FLUSHING: Final = 2
 OVERHEAD_BYTES: Final = {"xfs": 300 << 20, "btrfs": 384 << 20}
 # Runs a command without the right to use the blocks that ext4 reserves, like an ordinary user.
 WITHOUT_RESERVED_BLOCKS: Final = ("setpriv", "--bounding-set=-sys_resource")
+
+
+@contextmanager
+def small_disk(folder: Path, size: int = 128 << 20) -> Iterator[None]:
+    """Create a folder with a file system in memory, whose free space is exact at all times."""
+    folder.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "none", str(folder)], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
 class Disk:

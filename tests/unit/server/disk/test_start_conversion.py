@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import subprocess
 from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import count
 from pathlib import Path
@@ -38,6 +37,7 @@ from tests.support.old_stores import (
     some_records,
     write_old_store,
 )
+from tests.support.processes.disks import small_disk
 from tests.support.requirements import requires
 from tests.support.unusable_packages import each_fault_of_rocksdict
 
@@ -528,16 +528,6 @@ def test_other_nodes_on_the_host_count_whether_or_not_they_are_found(tmp_path):
     assert found.files > 60 * 9000
     assert (found.result, found.is_pending) == (found.files // 2, True)
     assert assumed == StoreSize(0, 500, True)
-
-
-@contextmanager
-def small_disk(folder):
-    folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=128m", "none", str(folder)], check=True)
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
 @requires("tmpfs-mounts")
