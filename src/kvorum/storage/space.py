@@ -33,6 +33,11 @@ RESERVE_DIVISOR: Final = 32
 RESERVE_BYTES_MAX: Final = 2 << 30
 # A small disk reserves this much, unless that is more than a quarter of it.
 SMALL_RESERVE_BYTES: Final = 16 << 20
+# An engine that logs removed values reserves this much, unless that is more than a quarter of its
+# capacity. Half of it is enough to delete a value of 16 MiB.
+REMOVAL_RESERVE_BYTES: Final = 40 << 20
+# New data may enlarge an engine by this fraction of the reserve although there is space inside it.
+GROWTH_DIVISOR: Final = 16
 RESERVE_BYTES_MIN: Final = 1 << 20
 MOVE_MARGIN_DIVISOR: Final = 10  # Moves leave this fraction of the capacity to clients.
 # The room is measured again after this fraction of the reserve has been written. A level ends only
@@ -123,6 +128,7 @@ class SpaceMeter:
         if peak and len(peak) == _peak_format.size:
             self._peak_engine, self._peak_data = _peak_format.unpack(peak)
         self._fragmented = 0  # Free space inside the engine that has proved too small for records.
+        self._taken_from_reserve = 0  # Growth of the engine that has not yet proved that.
 
     @property
     def is_outdated(self) -> bool:
@@ -253,7 +259,10 @@ class SpaceMeter:
         files = self.usage.files + sum([neighbor.files for neighbor in self.neighbors.values()])
         self.capacity = (files + free) // self.stores + log_bytes
         fixed_reserve = -(-self._fixed_reserve // self.stores)
-        reserve = self.reserve = fixed_reserve or default_reserve(self.capacity, self.stores)
+        kind, usual = self._buffer.engine.capabilities, default_reserve(self.capacity, self.stores)
+        if kind.logs_removals:
+            usual = max(usual, min(REMOVAL_RESERVE_BYTES, self.capacity // 4))
+        reserve = self.reserve = fixed_reserve or usual
         inside = self._free_inside(data_bytes)
         self._fragmented = min(self._fragmented, inside) if outside < reserve else 0
         needed = self._buffer.bytes + self.compaction_reserve
@@ -267,6 +276,8 @@ class SpaceMeter:
         unflushed = needed - self.compaction_reserve
         # The log cannot use the space inside the engine.
         for_log = outside - outside // STEP_DIVISOR
+        if kind.logs_values:
+            for_log //= FLUSH_SPACE_FACTOR
         self.record_bytes_max = min(contiguous // FLUSH_SPACE_FACTOR, for_log) - unflushed
         return outside
 
@@ -340,8 +351,10 @@ class SpaceMeter:
         self._data_when_read = data_bytes or 0
         is_growing = before.used_bytes > 0 and growth > 0 and not has_removals
         if is_growing and self.level < SpaceLevel.FULL and 4 * outside < 3 * self.reserve:
+            self._taken_from_reserve += growth
+        if self._taken_from_reserve > self.reserve // GROWTH_DIVISOR:
             # New data takes the reserve instead of the free space inside the engine.
-            self._fragmented = self._free_inside(data_bytes)
+            self._fragmented, self._taken_from_reserve = self._free_inside(data_bytes), 0
 
     def _update_peak(self, data_bytes: int | None) -> None:
         used, step = self._engine.used_bytes, self.reserve // STEP_DIVISOR

@@ -98,6 +98,13 @@ class Node:
         self.flush()
         return len(keys)
 
+    def put_largest_record(self):
+        self._meter.measure(self._data_bytes())
+        key = engine_key(TOPOLOGY.hash_key, TABLE, b"largest", b"")
+        self.values[key] = self._random.randbytes(min(self._meter.record_bytes_max, 16 * MIB))
+        self.buffer.put(key, self.values[key])
+        self.flush()
+
     def compact(self):
         engine = self.buffer.engine
         if engine.stats().compaction_bytes:  # The other engines must do without a compaction.
@@ -113,10 +120,7 @@ class Node:
 @pytest.mark.parametrize("remedy", ["delete", "overwrite", "drop"])
 @pytest.mark.parametrize("size", [SMALL, LARGE])
 @pytest.mark.parametrize("engine", ["lmdb", "rocksdb", "sqlite", BDB])
-def test_full_store_takes_writes_again_after_removals(engine, size, remedy, disk, request):
-    if (engine, size) == ("lmdb", SMALL) and remedy != "drop":
-        reason = "the meter writes off all space inside the file when the file grows by a page"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError))
+def test_full_store_takes_writes_again_after_removals(engine, size, remedy, disk):
     with closing(Node(disk, engine)) as node:
         assert node.fill(size) * size > DISK_BYTES // 4
         removed = node.remove(remedy)
@@ -124,7 +128,8 @@ def test_full_store_takes_writes_again_after_removals(engine, size, remedy, disk
         node.restart()
         added = node.fill(size)
         # Small records free only parts of pages, which not every new record can use.
-        assert added > removed * (0.8 if size == LARGE else 0.6)
+        # LMDB also keeps a tenth of this small disk for the copies of the pages that it changes.
+        assert added > removed * (0.8 if size == LARGE else 0.4 if engine == "lmdb" else 0.6)
         node.assert_stored()
 
 
@@ -137,6 +142,15 @@ def test_removals_are_flushed_with_a_fraction_of_the_reserve(engine, size, remed
         leave_free(disk, 2 * MIB)
         node.remove(remedy)
         node.assert_stored()
+
+
+@pytest.mark.parametrize("engine", ["lmdb", "sqlite", BDB])
+def test_largest_record_can_be_flushed_and_removed_after_the_disk_was_full(engine, tmp_path):
+    with small_disk(tmp_path / "disk", 160 * MIB), closing(Node(tmp_path / "disk", engine)) as node:
+        for _ in range(2):
+            node.put_largest_record()
+            node.fill(LARGE)
+            node.remove("drop")
 
 
 def rows_of(count, size, seed=0):

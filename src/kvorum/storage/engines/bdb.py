@@ -99,7 +99,13 @@ class BdbEngine(Engine):
     """A Berkeley DB environment with one B-tree, in its own directory."""
 
     capabilities: ClassVar = Capabilities(
-        "bdb", durable=True, trusted=False, instant=False, file=DATA_FILE
+        "bdb",
+        durable=True,
+        trusted=False,
+        instant=False,
+        file=DATA_FILE,
+        logs_values=True,
+        logs_removals=True,
     )
 
     def __init__(self, folder: str) -> None:

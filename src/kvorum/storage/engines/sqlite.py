@@ -91,7 +91,7 @@ class SqliteEngine(Engine):
     """An SQLite file in its own directory, with one connection for reads and one for commits."""
 
     capabilities: ClassVar = Capabilities(
-        "sqlite", durable=True, trusted=False, instant=False, file=DATA_FILE
+        "sqlite", durable=True, trusted=False, instant=False, file=DATA_FILE, logs_values=True
     )
 
     def __init__(self, folder: str) -> None:
