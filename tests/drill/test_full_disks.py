@@ -236,3 +236,19 @@ def test_rocksdb_compacts_once_the_space_that_it_lacked_is_free_again(tmp_path):
         wait_for("a compaction", lambda: files_bytes() < DISK_BYTES // 4, TIMEOUT_SECONDS)
         assert_writes_resume(client)
         assert_stored(client, "default", kept)
+
+
+@pytest.mark.parametrize(("file_system", "engine"), setups("rocksdb"))
+def test_overwrites_of_the_planned_amount_of_data_are_never_refused(file_system, engine, tmp_path):
+    with (
+        on_disks(file_system, engine, tmp_path, 3 * DISK_BYTES) as cluster,
+        cluster.connect(timeout_seconds=60) as client,
+    ):
+        planned_bytes = shutil.disk_usage(cluster.data_dir("a")).free * 3 // 10
+        keys = batch("page", planned_bytes // VALUE_BYTES)
+        for _ in range(4):
+            for first in range(0, len(keys), 50):
+                values = {key: value_of(key) for key in keys[first : first + 50]}
+                client.table("default").put_many(values)
+        assert_stored(client, "default", keys)
+        assert not any("state=full" in node.log.read_text() for node in cluster.processes.values())
