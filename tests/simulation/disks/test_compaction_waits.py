@@ -6,9 +6,9 @@ import pytest
 
 from kvorum.errors import Overloaded
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.simulator.plans.plan import Plan
+from kvorum.features.atomic.raft import upkeep
 from kvorum.storage.engine import EngineStats, RunStats
-from kvorum.testing import Cluster, cluster
+from kvorum.testing import Cluster
 
 pytestmark = pytest.mark.pure
 MB = 1 << 20
@@ -106,17 +106,22 @@ def test_large_record_that_fits_only_after_a_compaction_asks_for_one(monkeypatch
         assert meter.needs_room
 
 
-@pytest.mark.parametrize(("disk_bytes", "is_limited"), [(32 * MB, True), (0, False)])
-def test_raft_logs_of_fast_overwrites_keep_to_a_share_of_the_disk(
-    disk_bytes, is_limited, monkeypatch
-):
-    monkeypatch.setattr(cluster, "Plan", partial(Plan, disk_bytes=disk_bytes))
+@pytest.mark.parametrize(("used", "is_limited"), [(440, True), (300, False)])
+def test_raft_logs_are_cut_to_a_share_of_the_disk_only_if_it_is_low(used, is_limited, monkeypatch):
+    """The entries that are cut count as stored changes, which a consumer that lags can lose."""
+    monkeypatch.setattr(upkeep, "LOGS_DISK_DIVISOR", DISK_MB)
     with Cluster(3) as nodes, nodes.client() as client:
         client.create_table("pages", resolution="atomic")
-        for number in range(60):
-            client.table("pages")[str(number % 20)] = bytes([number]) * 30_000
-        nodes.sleep(4)
-        for name in "abc":
-            logs = nodes._machine(name).process.node.feature(AtomicTables).groups.logs
-            assert (sum(log.size_bytes for log in logs.values()) <= MB) == is_limited
+        files = fill(nodes, "abc", used, monkeypatch)
+        for one in files:
+            one.node.space.meter.estimate_gain = None
+            one.node.space.meter.on_compacted()
+        for _ in range(2):
+            for number in range(60):
+                client.table("pages")[str(number % 20)] = bytes([number]) * 30_000
+            nodes.sleep(4)
+            for one in files:
+                logs = one.node.feature(AtomicTables).groups.logs
+                assert (sum(log.size_bytes for log in logs.values()) <= MB) == is_limited
+                one.used = 300  # The limit outlasts the shortage while the writes continue.
         assert client.table("pages")["19"][0] == 59

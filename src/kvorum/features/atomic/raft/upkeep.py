@@ -11,6 +11,7 @@ from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog, Role
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import ReplicaState
+from kvorum.storage.space import SpaceLevel
 from kvorum.storage.write_pace import UNLIMITED
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp
 
@@ -25,7 +26,7 @@ ELECTIONS_PER_CHECK: Final = 4
 COUNTED_PER_CHECK: Final = 512
 # The periodic check of the Raft logs pauses this long after each batch of logs.
 CHECK_PAUSE_US: Final = 5_000
-# Entries that serve only to recognize retries may take this fraction of the disk.
+# On a disk that is low on space, the uncompacted entries may take this fraction of it.
 LOGS_DISK_DIVISOR: Final = 32
 
 
@@ -33,7 +34,7 @@ class LogUpkeep:
     """Checks this node's active Raft logs in batches."""
 
     __slots__ = (
-        "_check_queue", "_core", "_disk_share", "_elections", "_env", "_groups",
+        "_check_queue", "_core", "_disk_share", "_elections", "_env", "_groups", "_limited_until",
         "_requested_elections", "_resting", "_transfer", "_wake_ups",
     )  # fmt: skip
 
@@ -52,6 +53,7 @@ class LogUpkeep:
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
         self._disk_share = UNLIMITED  # The space for each log during that round of checks.
+        self._limited_until = 0
         # The number of elections that the checks have asked other nodes to start.
         self._requested_elections = 0
 
@@ -77,7 +79,7 @@ class LogUpkeep:
             if partition in groups.logs:
                 groups.active_logs[partition] = None
         if not self._check_queue:
-            self._disk_share = self._share_of_disk() if groups.active_logs else UNLIMITED
+            self._disk_share = self._share_of_disk()
             self._check_queue = deque(groups.active_logs)
             self._check_next_batch()
 
@@ -139,10 +141,20 @@ class LogUpkeep:
         return count
 
     def _share_of_disk(self) -> int:
-        """Return the space for each log, if fast writes are about to fill the disk with logs."""
-        logs, limit = self._groups.logs, self._core.space.meter.capacity // LOGS_DISK_DIVISOR
-        is_exceeded = 0 < limit < sum([log.size_bytes for log in logs.values()])
-        return limit // len(logs) if is_exceeded else UNLIMITED
+        """Return the space for each log, if fast writes are about to fill the disk with logs.
+
+        Consumers that lag can lose the entries that are compacted early, so the limit begins only
+        when the disk is low. It then lasts as long as those writes, so that the level is steady.
+        """
+        core, logs = self._core, self._groups.logs
+        meter, now = core.space.meter, core.env.now
+        if meter.lasting_level is SpaceLevel.AMPLE and now >= self._limited_until:
+            return UNLIMITED
+        limit = meter.capacity // LOGS_DISK_DIVISOR
+        if sum([log.size_bytes for log in logs.values()]) <= limit:
+            return UNLIMITED
+        self._limited_until = now + core.config.retry_window_ms * 1000
+        return limit // len(logs)
 
     def _check_log(self, partition: int) -> None:
         """Apply and compact one Raft log, and start an election if the log needs a leader."""
