@@ -284,8 +284,10 @@ class SpaceMeter:
     def _estimate_recoverable(self, outside: int) -> None:
         engine, estimate_gain = self._engine, self.estimate_gain
         gain = 0 if estimate_gain is None else estimate_gain(engine)
-        if gain <= self.reserve // GAIN_DIVISOR or engine.used_bytes - gain > outside:
-            gain, self._is_compaction_awaited = 0, False  # It gains too little, or cannot run.
+        # With more room, a small gain still counts, so that the level does not change with it.
+        is_futile = gain <= self.reserve // GAIN_DIVISOR and self.room < 2 * self.reserve
+        if is_futile or engine.used_bytes - gain > outside:  # In that case, the output cannot fit.
+            gain, self._is_compaction_awaited = 0, False
         self._recoverable = gain + gain * self.compaction_reserve // max(engine.used_bytes, 1)
 
     def _update_levels(self, outside: int) -> None:
@@ -297,7 +299,8 @@ class SpaceMeter:
             self.pace.advance(writable, self._engine)
         else:
             self.pace.stop()
-        level = self._level_of(self.room, outside, self.level)
+        # A wait has no hysteresis, because no compaction may be due that would end it.
+        level = self._level_of(self.room, outside, lasting)
         if level < SpaceLevel.FULL:
             level = SpaceLevel.FULL if self.pace.allowance <= 0 else lasting
         self.level, self.lasting_level = level, lasting

@@ -4,7 +4,7 @@ import os
 import zlib
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvorum.model.keyspace import KEY_PEAK
@@ -168,6 +168,26 @@ def test_obsolete_rows_make_writes_wait_only_if_a_compaction_makes_room(
     volume = with_obsolete_rows(obsolete)
     assert volume.level(used, 10_000 - used, compaction=used) == level
     assert (volume.meter.lasting_level.name, volume.meter.needs_room) == (lasting, needs_room)
+
+
+@given(st.lists(st.tuples(st.integers(4780, 4900), st.sampled_from([0, 30, 50, 2000])), max_size=5))
+@example([(4900, 2000), (4840, 0)])
+def test_writes_never_wait_unless_a_compaction_is_due(readings):
+    volume = Volume()
+    for used, obsolete in readings:
+        volume.meter.estimate_gain = lambda _, obsolete=obsolete: obsolete * MB
+        volume.level(used, 10_000 - used, compaction=used)
+        meter = volume.meter
+        assert meter.level == meter.lasting_level or meter.needs_room
+
+
+def test_lasting_level_stays_while_obsolete_rows_accumulate():
+    volume, levels = Volume(), set()
+    for obsolete in range(0, 200, 10):
+        volume.meter.estimate_gain = lambda _, obsolete=obsolete: obsolete * MB
+        volume.level(4330 + obsolete, 5670 - obsolete, compaction=4330 + obsolete)
+        levels.add(volume.meter.lasting_level.name)
+    assert levels == {"AMPLE"}
 
 
 def test_fast_writer_gets_room_throughout_a_compaction():

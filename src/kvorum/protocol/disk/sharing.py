@@ -48,20 +48,27 @@ class DiskSharing:
         for member in local:
             if member not in self._received:
                 self._ask(member)
-            elif member in self._meter.neighbors and self._has_news_for(member):
-                self._send(member)
+            elif member in self._meter.neighbors:
+                self._update_neighbor(member)
+                if self._has_news_for(member):
+                    self._send(member)
 
     def on_notice(self, member: int, notice: DiskUsageNotice) -> None:
         self._received[member] = notice
         is_shared = notice.file_system and notice.file_system == self._env.file_system()
         if is_shared and member in self._on_this_host():
-            self._meter.neighbors[member] = DiskUsage(
-                notice.files, notice.needed, notice.claimed, notice.recoverable
-            )
+            self._update_neighbor(member)
         else:
             self._meter.neighbors.pop(member, None)
         if notice.wants_reply:
             self._send(member)
+
+    def _update_neighbor(self, member: int) -> None:
+        notice = self._received[member]
+        # Writes must not wait for the compaction of a node that is down.
+        recoverable = notice.recoverable if self._env.reaches(member) else 0
+        usage = DiskUsage(notice.files, notice.needed, notice.claimed, recoverable)
+        self._meter.neighbors[member] = usage
 
     def _on_this_host(self) -> dict[int, None]:
         members = self._ring.topology.members

@@ -67,6 +67,14 @@ def test_neighbor_keeps_its_share_until_it_has_left_this_host(node):
     assert node.node.space.meter.stores == 1
 
 
+def test_writes_do_not_wait_for_the_compaction_of_a_neighbor_that_is_down(node):
+    node.node.space.sharing.on_notice(2, DiskUsageNotice("sda", GB, GB, 0, False, GB))
+    assert node.node.space.meter.recoverable == GB // 2
+    node.disconnect(2)
+    notices(node)
+    assert node.node.space.meter.recoverable == 0
+
+
 def test_probe_interval_does_not_examine_the_members_of_other_hosts_again(node):
     large = OneNode(topology=make_topology(machine_members(3, 8, 8), 3, 32, ENTROPY)).connect()
     large.node.peer_features.handles = lambda member, kind: True
