@@ -13,7 +13,7 @@ from kvorum.model.keyspace import SPACE_ASIDE, SPACE_HINTS, SPACE_RECORDS
 from kvorum.server.disk import space_reclaimer
 from kvorum.server.disk.space_reclaimer import SpaceReclaimer
 from kvorum.simulator.runtime.disk import Disk
-from kvorum.storage import compaction, space
+from kvorum.storage import compaction, removed_values, space
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.engines import compaction_space, rocksdb, rocksdb_tuning
 from kvorum.storage.engines.compaction_space import file_bytes
@@ -44,6 +44,7 @@ def shrink_thresholds(monkeypatch):
         (compaction, "OBSOLETE_BYTES_MIN", GAIN_BYTES_MIN),
         (compaction, "REMOVED_BYTES_MIN", 4 * GAIN_BYTES_MIN),
         (space_reclaimer, "PEAK_STEP_BYTES_MIN", 4 * KB),
+        (removed_values, "SAMPLE_DISTANCE_BYTES", KB),
         (space, "SMALL_RESERVE_BYTES", 0),
         (space, "RESERVE_BYTES_MIN", 1),
         (compaction_space, "SPARE_BYTES", 0),
@@ -170,6 +171,7 @@ class CompactingStore:
 
     def _change(self, key, value):
         before = self.rows.pop(key, b"")
+        self.store.buffer.removed_values.add(before)
         if value:
             self.rows[key] = value
         if not key.startswith(SPACE_ASIDE):  # These stand for rows whose size the node lacks.

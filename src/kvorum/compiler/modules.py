@@ -66,8 +66,8 @@ COMPILED: Final = {
     "server": "environment node_driver",
     "server/disk": "flush_threads",
     "server/net": "connection outbound",
-    "storage": "engine key_ranges layout layout_views leaf_tables prefetch ring_windows sorted_keys"
-    " space store stored_keys synced_position wal write_buffer",
+    "storage": "engine key_ranges layout layout_views leaf_tables prefetch removed_values"
+    " ring_windows sorted_keys space store stored_keys synced_position wal write_buffer",
     "storage/engines": "lmdb lmdb_page_lookup memory",
     "wire": "batch_client batch_server client_frames framing progress put_deadlines record_runs",
 }

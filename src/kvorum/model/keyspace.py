@@ -55,7 +55,7 @@ KEY_BACKUP: Final = b"\x00backup"
 KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
 # The last ``RestorablePeriod`` that a continuous backup has reported (msgpack).
 KEY_BACKUP_RESTORABLE: Final = b"\x00backup-restorable"
-# The ``History`` of ``storage/compaction.py``: two sizes (u64 each) and a level (u8).
+# The ``History`` of ``storage/compaction.py``, with a u8 for the level and a u64 for each size.
 KEY_COMPACTION: Final = b"\x00compaction"
 # A bitmap of the partitions of which this store has, at some time, held a complete copy.
 KEY_COMPLETE: Final = b"\x00complete"

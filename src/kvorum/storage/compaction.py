@@ -37,7 +37,7 @@ COMPRESSION_FACTOR_MAX: Final = 4
 # Room is made once obsolete rows take this many times the room that is left for writes.
 RECOVERABLE_PER_ROOM: Final = 2
 
-_stored_format: Final = Struct("<QQB")
+_stored_format: Final = Struct("<QQBQQ")
 
 
 class Reason(Enum):
@@ -58,6 +58,10 @@ class History(NamedTuple):
     # They must not count as obsolete, or one compaction would follow another.
     uncounted_bytes: int = 0
     level: int = 0  # The ``SpaceLevel`` for which the files have already been compacted.
+    # The size of the removed values that were sampled (``removed_values.py``), and their size in
+    # the files.
+    sampled_bytes: int = 0
+    compressed_bytes: int = 0
 
     def encode(self) -> bytes:
         return _stored_format.pack(*self)
@@ -94,12 +98,16 @@ def reason_to_compact(facts: Facts) -> Reason | None:
     worth_ns = SKIPPING_NS_MIN + SKIPPING_NS_PER_BYTE * size + SKIPPING_NS_PER_ROW * engine.records
     if engine.runs is not None and engine.runs.skipping_ns > worth_ns:
         return Reason.SCANS
-    if facts.obsolete_bytes < max(size // OBSOLETE_DIVISOR, OBSOLETE_BYTES_MIN):
+    gain_min = max(size // OBSOLETE_DIVISOR, OBSOLETE_BYTES_MIN)
+    if facts.obsolete_bytes < gain_min:
         return None
     if is_large_removal(facts.removed_bytes, facts.history) and (
         facts.settled_seconds >= REMOVAL_PAUSE_SECONDS or facts.removing_seconds >= WAIT_SECONDS_MAX
     ):
         return Reason.REMOVALS
+    unsampled = max(facts.obsolete_bytes - facts.history.sampled_bytes, 0)
+    if engine.runs is not None and facts.history.compressed_bytes + unsampled < gain_min:
+        return None
     # Under steady overwrites, compacting for this gain would write each byte five more times.
     idle_seconds = min(max(size / SLOW_BYTES_PER_SECOND, IDLE_SECONDS_MIN), WAIT_SECONDS_MAX)
     return Reason.IDLE if facts.quiet_seconds >= idle_seconds else None

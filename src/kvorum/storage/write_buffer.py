@@ -59,6 +59,7 @@ from kvorum.storage.flipped_bit import NO_SINGLE_BIT, flipped_byte
 from kvorum.storage.key_ranges import add_range, has_key, has_range, parts_outside
 from kvorum.storage.layout import RecordLayout
 from kvorum.storage.prefetch import Prefetcher, Wait
+from kvorum.storage.removed_values import RemovedValues
 from kvorum.storage.scan_window import Scan
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
@@ -234,6 +235,7 @@ class WriteBuffer:
         "quarantine_count",
         "read_keys",
         "read_scans",
+        "removed_values",
         "start_count",
         "unavailable_reason",
         "was_misled",
@@ -268,6 +270,7 @@ class WriteBuffer:
         # their owner must derive them again after a restart (see ``take_replayed_keys``).
         self.derived_rows: Callable[[], Rows] | None = None
         self._replayed_keys: list[bytes] = []
+        self.removed_values = RemovedValues()  # Only the callers know what their writes replace.
         # Whether to flush soon, even if the memtable is empty, for example to store a new summary.
         self.flush_requested = False
         self.position = 0

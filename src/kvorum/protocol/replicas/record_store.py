@@ -159,6 +159,8 @@ class RecordStore:
         if self._may_need_work(head, copy):
             self.add_due_rows(key, held, copy)
         self.trees.change(key, held, copy)
+        if held:
+            self._buffer.removed_values.add(held)
         # Most puts replace a value by one of the same length, and so need not update the table's
         # statistics.
         if (
@@ -210,6 +212,8 @@ class RecordStore:
             self._on_removed(key, held)
 
     def _on_removed(self, key: bytes, held: bytes | None) -> None:
+        if held:
+            self._buffer.removed_values.add(held)
         if held and self.lost_leaves.numbers:
             self.lost_leaves.on_removed(key)
         if self._has_observers:

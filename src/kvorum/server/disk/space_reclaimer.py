@@ -85,8 +85,9 @@ class SpaceReclaimer:
         self._settled = _Plateau(SETTLED_DIVISOR)
         self._removing_since: float | None = None
         self._phase = _Phase.WATCHING
-        # These describe the current compaction: its last segment, its start, and what follows it.
+        # These describe the current compaction, and the history that will follow it.
         self._awaited_segment = 0
+        self._quiet_before_flush = 0.0  # The flush itself replaces rows, such as the summary.
         self._began_at = 0.0
         self._next_history = History()
         self._has_failed = False  # Whether the last attempt has failed, and another is to follow.
@@ -165,6 +166,7 @@ class SpaceReclaimer:
         if self._phase is _Phase.WATCHING and now >= self._retry_at:
             if self._is_due(facts):
                 self._phase, self._awaited_segment = _Phase.FLUSHING, segment
+                self._quiet_before_flush = facts.quiet_seconds
                 buffer.flush_requested = True
                 return
             self._has_failed = False
@@ -173,6 +175,7 @@ class SpaceReclaimer:
         elif self._phase is _Phase.FLUSHING:
             if segment - (buffer.frozen is not None) <= self._awaited_segment:
                 return
+            facts = facts._replace(quiet_seconds=self._quiet_before_flush)
             # The flush was enough if the obsolete values were only in the write-ahead log.
             self._phase = _Phase.COMPACTING if self._is_due(facts) else _Phase.WATCHING
             if self._phase is _Phase.COMPACTING:
@@ -188,6 +191,9 @@ class SpaceReclaimer:
 
     def _update_history(self, engine: EngineStats, now: float) -> None:
         meter, buffer = self._meter, self._buffer
+        removals = buffer.removed_values.take()
+        self._history = _with_removals(self._history, *removals)
+        self._next_history = _with_removals(self._next_history, *removals)
         self._next_history = self._with_present(self._next_history, engine)
         if self._phase is _Phase.FINISHED:
             # Writes since the compaction began can only make this estimate too low, which is safe.
@@ -207,6 +213,7 @@ class SpaceReclaimer:
         has_changed = (
             abs(history.peak_bytes - stored.peak_bytes) >= step
             or abs(history.uncounted_bytes - stored.uncounted_bytes) >= step
+            or abs(history.sampled_bytes - stored.sampled_bytes) >= PEAK_STEP_BYTES_MIN
             or history.level != stored.level
         )
         if has_changed and buffer.refusal is None:
@@ -221,4 +228,12 @@ class SpaceReclaimer:
             uncounted = min(uncounted, max(values - self._last_bytes, 0))
         # A node can cross the threshold of LOW often, and must not compact its files each time.
         level = min(history.level, max(self._meter.lasting_level, SpaceLevel.LOW))
-        return History(max(history.peak_bytes, self._last_bytes), uncounted, level)
+        peak = max(history.peak_bytes, self._last_bytes)
+        return history._replace(peak_bytes=peak, uncounted_bytes=uncounted, level=level)
+
+
+def _with_removals(history: History, sampled: int, compressed: int) -> History:
+    return history._replace(
+        sampled_bytes=history.sampled_bytes + sampled,
+        compressed_bytes=history.compressed_bytes + compressed,
+    )

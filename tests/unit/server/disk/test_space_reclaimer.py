@@ -1,6 +1,7 @@
 """Which changes of the data cause an early flush or a compaction, also across restarts."""
 
 from itertools import pairwise
+from random import Random
 
 import pytest
 
@@ -123,6 +124,34 @@ def test_values_that_were_overwritten_in_the_log_cause_only_a_flush():
     assert node.run(*[50] * 30) == ["flush"]
 
 
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (bytes(100_000), []),
+        (Random(1).randbytes(100_000), ["flush", "compact"]),
+        (b"", ["flush", "compact"]),
+    ],
+    ids=["compressible", "incompressible", "not sampled"],
+)
+def test_few_deletes_rewrite_a_compressed_store_only_if_they_may_fill_its_files(value, expected):
+    node = Node(30, has_runs=True)
+    runs = node.volume.sizes.runs._replace(value_bytes=300 * MB)
+    node.volume.sizes = node.volume.sizes._replace(runs=runs)
+    node.run(300)
+    for _ in range(105):
+        node.buffer.removed_values.add(value)
+    node.run(290)
+    node.restart()
+    assert node.run(*[290] * 20) == expected
+
+
+def test_rows_that_its_own_flush_replaces_do_not_cancel_a_compaction():
+    node = Node(60, has_runs=True)
+    assert node.run(*[48] * 6) == ["flush"]
+    node.resize(61)
+    assert node.run(48) == ["compact"]
+
+
 def test_values_that_the_node_does_not_count_cause_only_one_compaction():
     node = Node(100, has_runs=True)
     assert node.run(*[50] * 10) == ["flush", "compact"]
@@ -174,9 +203,9 @@ def test_leftover_files_of_a_merge_are_removed_on_an_idle_node():
 def test_stored_history():
     node = Node(1000)
     node.run(1000)
-    assert node.buffer.get(KEY_COMPACTION) == bytes.fromhex("0000803e00000000 0000000000000000 00")
-    sample = bytes.fromhex("0000803e00000000 0000200000000000 02")
-    assert decode_history(sample) == History(1000 * MB, 2 * MB, 2)
+    assert node.buffer.get(KEY_COMPACTION) == bytes.fromhex("0000803e00000000") + bytes(25)
+    sample = bytes.fromhex("0000803e00000000 0000200000000000 02 0000500000000000 0000100000000000")
+    assert decode_history(sample) == History(1000 * MB, 2 * MB, 2, 5 * MB, MB)
     assert decode_history(None) == decode_history(sample[1:]) == History()
 
 
