@@ -134,7 +134,11 @@ class Lab:
 
     def set_space_level(self, level):
         meter = self.node.space.meter
-        meter.measure = lambda data_bytes: setattr(meter, "level", level)
+
+        def measure(data_bytes):
+            meter.level = meter.lasting_level = level
+
+        meter.measure = measure
         self.cluster.sleep(1.5)
         self.lose_c()
 
