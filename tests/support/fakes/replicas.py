@@ -32,6 +32,7 @@ from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.version_writer import CreatedVersion, NotWritten, VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
+from kvorum.storage.removed_values import RemovedValues
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import TOMBSTONE, PutRequest, put_frame
 from kvorum.wire.framing import LENGTH_BYTES
@@ -55,6 +56,7 @@ class OneStore:
     def __init__(self, tape: list[int]) -> None:
         self._tape = tape
         self.buffer = self
+        self.removed_values = RemovedValues()
         self.freeze_bytes = self.limit_bytes = 0
         self.log = None
         self.start_count = 2
