@@ -10,7 +10,7 @@ A failed request raises a subclass of ``KvorumError``. Indexing a table with a k
 raises ``KeyError``.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0.dev0"
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final

@@ -47,7 +47,7 @@ def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
         start_old_nodes_and_write("ab", "first")
         with pytest.raises(kvorum.NoNodeReachable) as refusal:
             kvorum.connect(a.address, timeout_seconds=60)
-        assert_mentions(str(refusal.value), a.address, "0.8.0", ADVICE)
+        assert_mentions(str(refusal.value), a.address, "0.9.0", ADVICE)
         join = ["--join", a.address, "--listen", f"127.0.0.1:{port + 2}", "--engine", "memory"]
         command = [*KVORUM, "serve", "--name", "c", *join]
         joined = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -62,7 +62,7 @@ def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
         assert b.stop() == 0
         b.start()
         wait_until(
-            lambda: all(ADVICE in node.log.read_text() for node in (a, b)),
+            lambda: all("to 0.9.0 first" in node.log.read_text() for node in (a, b)),
             "a node has not logged the upgrade path",
         )
         if can_return:
@@ -79,12 +79,16 @@ def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
 
 
 @pytest.mark.long
-def test_client_of_an_unsupported_release_is_told_to_upgrade(
+def test_client_and_command_of_an_unsupported_release_are_told_to_upgrade(
     source_of: Callable[[Path], Path],
 ) -> None:
     program = "import kvorum, sys; kvorum.connect(sys.argv[1], timeout_seconds=60)"
     environment = os.environ | {"PYTHONPATH": str(source_of(UNSUPPORTED[-1]))}
     with running_cluster(1) as cluster:
-        command = [sys.executable, "-c", program, cluster.addresses[0]]
-        old = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert_mentions(old.stderr, "NoNodeReachable", "0.8.0", "Upgrade", "upgrade.md")
+        for arguments in (["-c", program], ["-m", "kvorum", "get", "key", "--nodes"]):
+            command = [sys.executable, *arguments, cluster.addresses[0]]
+            old = subprocess.run(
+                command, env=environment, capture_output=True, text=True, check=False
+            )
+            assert old.returncode != 0
+            assert_mentions(old.stderr, "0.9.0", "Upgrade", "upgrade.md")

@@ -22,6 +22,7 @@ from kvorum.errors import BadRequest, NodeTooOld, NoNodeReachable, SettingsInval
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.rate_limits import RATE_MAX
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.wire.capabilities import COMMAND_SOFTWARE
 
 if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable
@@ -220,7 +221,7 @@ def connect_to(
                 only_given=only_given,
                 timeout_seconds=timeout_seconds,
                 secure=secure,
-                software="kvorum command",  # Lets a full node tell it from a leaking program.
+                software=COMMAND_SOFTWARE,  # Lets a full node tell it from a leaking program.
                 zone=variable(ZONE_VARIABLE),
                 region=region,
             )

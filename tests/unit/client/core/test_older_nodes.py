@@ -67,8 +67,8 @@ def test_node_of_an_unsupported_release_is_sent_nothing() -> None:
     request = make_create_table("t", {}, {})
     adapter.session.submit(request)
     for member in (1, 2, 3):
-        adapter.welcome(member, software="kvorum 0.7.0 (compiled)")
+        adapter.welcome(member, software="kvorum 0.8.0 (compiled)")
     assert isinstance(request.error, NoNodeReachable)
-    assert_mentions(str(request.error), "127.0.0.1:7401", "0.8.0", "Stop all nodes")
+    assert_mentions(str(request.error), "127.0.0.1:7401", "0.9.0", "Stop all nodes")
     assert not adapter.is_open(1)
     assert not any(adapter.unread.values())

@@ -80,24 +80,24 @@ def test_node_of_an_unsupported_release_is_refused_in_both_directions() -> None:
     harness, two = OneNode(), OneNode(2)
     welcome = welcomed(two, harness.node.handshakes.hello(2, "control"))
     response = harness.node.handshakes.on_hello(
-        hello_from_member_2(software="kvorum 0.7.0 (compiled)")
+        hello_from_member_2(software="kvorum 0.8.0 (compiled)")
     )
     assert isinstance(response, Reject)
-    terms = ("0.8.0", "Stop all nodes", "upgrade.md")
+    terms = ("0.9.0", "Stop all nodes", "upgrade.md")
     assert response.code == "version"
     assert_mentions(response.text, "node b", *terms)
-    older = msgspec.structs.replace(welcome, software="kvorum 0.7.0 (compiled)")
+    older = msgspec.structs.replace(welcome, software="kvorum 0.8.0 (compiled)")
     assert_mentions(str(welcome_error(harness, 2, older)), "that address", *terms)
     assert welcome_error(harness, 2, welcome) is None
 
 
 def test_client_is_refused_only_if_it_names_an_unsupported_release() -> None:
     harness = OneNode()
-    response = harness.node.handshakes.on_hello(Hello(1, 1, "client", software="kvorum 0.7.0"))
+    response = harness.node.handshakes.on_hello(Hello(1, 1, "client", software="kvorum 0.8.0"))
     assert isinstance(response, Reject)
     assert response.code == "version"
-    assert_mentions(response.text, "client", "0.8.0", "Upgrade", "upgrade.md")
-    for software in ("", "kvorum command", "kvorum-go 0.1.0", "kvorum 0.8.0 (compiled) admin of a"):
+    assert_mentions(response.text, "client", "0.9.0", "Upgrade", "upgrade.md")
+    for software in ("", "kvorum-go 0.1.0", "kvorum 0.9.0 (compiled) admin of a"):
         welcomed(harness, Hello(1, 1, "client", software=software))
 
 
