@@ -190,7 +190,7 @@ def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
         for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):
             site.run(f"until kvorum {command}; do ((SECONDS < {TIMEOUT_SECONDS})) || exit 1; done")
         site.follow(UPGRADE, "Prepare", skipping=[2, 5, 6])  # 5 and 6 are for rolling upgrades.
-        site.follow(UPGRADE, "Upgrade from a release before 0.8.0")
+        site.follow(UPGRADE, "Upgrade from a release before 0.9.0")
         site.follow(UPGRADE, "Finish")
         with site.connect(EU) as client:
             assert client.table("seats")["12A"] == b"ann"

@@ -11,15 +11,13 @@ import pytest
 
 import kvorum
 from kvorum.cli.cluster.certificates import make_file
-from kvorum.client.net.credentials import format_connection_url, read_ca, read_users_key
-from kvorum.model.users import key_of
+from kvorum.client.net.credentials import format_connection_url, read_ca
 from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support import command_line
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.simulated_users import login_of
 from tests.support.waiting import wait_until
 
-ROLLBACK_LINE = "rollback: 0.8.0 refuses the access keys"
 Login = tuple[str, str]
 
 
@@ -57,10 +55,6 @@ class Operator:
         name = f"user-{len(self.logins)}"
         return login_of(self.change(node, name, "add", rights={"default": "read"}))
 
-    def has_salt(self, login: Login) -> bool:
-        name, serial = login[0].split(".")
-        return login[1] != key_of(read_users_key(self._cluster.secure), name, int(serial))
-
     def restart(self, node: str, source: Path | None = None) -> None:
         """Restart a node with today's code, or with that in ``source``."""
         self._cluster.processes[node].stop()
@@ -82,29 +76,14 @@ def upgrade(operator: Operator) -> None:
         revoked = operator.add("b")
         operator.change("a", revoked[0].partition(".")[0], "remove")
         operator.check_logins()
-        assert not any(map(operator.has_salt, operator.logins))
         operator.restart(node)
         assert operator.accepting(revoked) == ""
-
-
-def roll_back(operator: Operator, source: Path, salted: Login) -> None:
-    """Follow the manual, which replaces the keys that have a salt."""
-    for node in "abc":
-        operator.restart(node, source)
-        operator.check_logins()
-    assert operator.accepting(salted) == ""
-    operator.change("a", "user-0", "end", serial=1)
-    operator.logins[0] = login_of(operator.change("a", "user-0", "key"))
-    operator.change("a", "user-0", "end", serial=2)
-    operator.restart("a")
-    operator.check_logins()
-    assert operator.accepting(salted) == ""
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda path: path.name)
-def test_keys_stay_valid_during_a_rolling_upgrade_and_get_salts_after_it(
+def test_keys_stay_valid_during_a_rolling_upgrade_and_a_rollback(
     release: Path,
     source_of: Callable[[Path], Path],
     tmp_path: Path,
@@ -119,14 +98,11 @@ def test_keys_stay_valid_during_a_rolling_upgrade_and_get_salts_after_it(
             first_start.undo()
             upgrade(operator := Operator(cluster))
             wait_until(lambda: "upgrade_finished" in cluster.logs(), "the upgrade does not finish")
-            assert ROLLBACK_LINE not in operator.status()
-            logs = {name: node.log_tail() for name, node in cluster.processes.items()}
-            informed = next(name for name, log in logs.items() if "upgrade_finished" in log)
-            salted = login_of(operator.change(informed, "user-0", "key"))
-            assert (operator.has_salt(salted), operator.accepting(salted)) == (True, "abc")
-            assert ROLLBACK_LINE in operator.status()
-            operator.check_logins()
-            old_client = {"PYTHONPATH": str(source), "KVORUM_NODES": operator.url_of(salted, "a")}
+            assert "rollback:" not in operator.status()
+            operator.logins.append(new := login_of(operator.change("a", "user-0", "key")))
+            old_client = {"PYTHONPATH": str(source), "KVORUM_NODES": operator.url_of(new, "a")}
             command = [sys.executable, "-m", "kvorum", "table", "list"]
             subprocess.run(command, env=os.environ | old_client | {"KVORUM_SECURE": ""}, check=True)
-            roll_back(operator, source, salted)
+            for node in "abc":
+                operator.restart(node, source)
+                operator.check_logins()

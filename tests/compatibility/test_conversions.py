@@ -1,4 +1,4 @@
-"""The stores of a release are converted by an upgrade, and can be rolled back afterward."""
+"""An upgrade converts old stores, and leaves those of the last release fit for a rollback."""
 
 import os
 import re
@@ -13,21 +13,19 @@ import pytest
 
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from tests.compatibility.release_order import EARLIER_SUPPORTED, release_named
-from tests.support.command_line import kvorum
-from tests.support.mentions import assert_mentions
 from tests.support.old_stores import identity_of
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.processes.writers import Writers
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
-LAST_WITHOUT_LAYOUTS = release_named("0.5.0")
 NAMES = "abc"
 VALUES = {f"key {number}": b"%d" % number * 20 for number in range(300)}
 LAST_KEY = list(VALUES)[-1]  # No test changes its value.
 
-# Current clients refuse the nodes of 0.5.0, so this program runs with the client of that release.
+# Current clients refuse old nodes, so this program runs with the client of their release.
 FILL_TABLES = f"""
 import kvorum, sys, time
 client = kvorum.connect(sys.argv[1].split(","), timeout_seconds=60)
@@ -67,16 +65,16 @@ def found(cluster, source):
     cluster.wait_until_ready(whole=True)
 
 
-def run_unsupported_release(cluster, source, program):
-    """Start all nodes with the code in ``source``, run a program with it, and stop the nodes."""
+def run_unsupported_release(cluster, source, *programs):
+    """Start all nodes with the code in ``source``, run Python with it, and stop the nodes."""
     for node in cluster.processes.values():
         start(node, source)
     nodes, environment = ",".join(cluster.addresses), os.environ | {"PYTHONPATH": str(source)}
     for arguments in (
-        ["-m", "kvorum", "status", "--check", "--wait", "1min", "--nodes", nodes],
-        ["-c", program, nodes],
+        ["-m", "kvorum", "status", "--check", "--wait", "1min", "--nodes"],
+        *programs,
     ):
-        subprocess.run([sys.executable, *arguments], env=environment, check=True)
+        subprocess.run([sys.executable, *arguments, nodes], env=environment, check=True)
     assert [node.stop() for node in cluster.processes.values()] == [0] * len(NAMES)
 
 
@@ -85,11 +83,6 @@ def restart(cluster, names, source=None):
         cluster.processes[name].stop()
         start(cluster.processes[name], source)
         cluster.wait_until_ready(whole=True)
-
-
-def run_old_command(cluster, source, *arguments):
-    command = [sys.executable, "-m", "kvorum", *arguments, "--nodes", ",".join(cluster.addresses)]
-    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(source)}, check=True)
 
 
 def stores(cluster):
@@ -109,13 +102,18 @@ def assert_intact(client):
 
 
 @pytest.mark.timeout(300)
-def test_cluster_from_before_the_table_layout_is_converted_without_losing_a_record(
-    cluster, source_of
-):
+@pytest.mark.parametrize(
+    ("release", "layout"), [("0.5.0", "ring"), ("0.8.0", "ring"), ("0.8.0", "table")]
+)
+def test_lmdb_cluster_is_converted_without_losing_a_record(release, layout, cluster, source_of):
     """All nodes are stopped for the upgrade, as in ``docs/operate/upgrade.md``."""
-    run_unsupported_release(cluster, source_of(LAST_WITHOUT_LAYOUTS), FILL_TABLES)
-    assert stores(cluster) == {("lmdb", "ring")}
+    programs = [["-c", FILL_TABLES]]
+    if release == "0.8.0":
+        programs.append(["-m", "kvorum", "convert-layout", "--to", layout, "--nodes"])
+    run_unsupported_release(cluster, source_of(release_named(release)), *programs)
+    assert stores(cluster) == {("lmdb", layout)}
     found(cluster, None)
+    assert events(cluster, "b") == ["conversion_started", "conversion_finished"]
     assert stores(cluster) == {("rocksdb", "table")}
     with cluster.connect(timeout_seconds=60) as client:
         for name, table in product(NAMES, ("atomic", "lww")):
@@ -125,10 +123,9 @@ def test_cluster_from_before_the_table_layout_is_converted_without_losing_a_reco
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("layout", ["ring", "table"])
 @pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
-def test_lmdb_cluster_is_upgraded_and_rolled_back_under_load_without_a_failed_request(
-    release, layout, cluster, source_of
+def test_cluster_is_upgraded_and_rolled_back_under_load_without_a_failed_request(
+    release, cluster, source_of
 ):
     old, expected = source_of(release), dict(VALUES)
     unchanged = iter(VALUES)
@@ -157,8 +154,6 @@ def test_lmdb_cluster_is_upgraded_and_rolled_back_under_load_without_a_failed_re
         for table in ("atomic", "lww"):
             client.create_table(table, resolution=table)
             client.table(table).set_many(VALUES)
-    run_old_command(cluster, old, "convert-layout", "--to", layout)
-    assert stores(cluster) == {("lmdb", layout)}
 
     is_over = Event()
     with (
@@ -169,14 +164,9 @@ def test_lmdb_cluster_is_upgraded_and_rolled_back_under_load_without_a_failed_re
         reads = threads.submit(keep_reading)
         stack.callback(is_over.set)
         cluster.kill("a")  # Each release must also replay the other's write-ahead log.
-        restart_and_write("a")
-        status = kvorum("status", "--nodes", ",".join(cluster.addresses)).out
-        assert_mentions(status, "a has not moved", "not clean")
-        assert ("b has the ring layout" in status) == (layout == "ring")
-        for name in "bca":
+        for name in "abc":
             restart_and_write(name)
-        assert stores(cluster) == {("rocksdb", "table")}
-        assert events(cluster, "b") == ["conversion_started", "conversion_finished"]
+        wait_until(lambda: "upgrade_finished" in cluster.logs(), "the upgrade does not finish")
         cluster.kill("b")
         for name in "bac":
             restart_and_write(name, old)

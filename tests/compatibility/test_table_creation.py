@@ -10,11 +10,9 @@ import pytest
 
 import kvorum
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from kvorum.status.hidden_tables import hidden_tables
 from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
 ROUNDS = 10
@@ -70,38 +68,16 @@ def test_table_is_created_changed_dropped_and_recreated_through_old_and_new_node
     assert not second.table(order).get("k")
 
 
-def test_concurrent_creations_through_new_nodes_yield_one_table_on_the_old_node(clients):
-    for number in range(ROUNDS):
-        name = f"new-{number}"
-        (table_id,) = create_at_once([clients[node] for node in "bcd"], name)
-        assert [one.table_id for one in clients["a"].tables() if one.name == name] == [table_id]
-        assert clients["a"].counters(name)["k"].read() == 3
-
-
-def test_concurrent_creations_through_old_and_new_nodes_lose_no_write_silently(clients):
-    """The old node chooses a random id, and does not report its table to a competing node.
-
-    A new node usually hears of that table in time, and withdraws its own. If not, the status
-    reports the hidden table, and its clients switch.
-    """
-    everyone = list(clients.values())
+def test_concurrent_creations_through_old_and_new_nodes_yield_one_table(clients):
     for number in range(ROUNDS):
         name = f"mixed-{number}"
-        create_at_once(everyone, name)
-
-        def ids_in_use(name=name):
-            return {client.create_table(name).table_id for client in everyone}
-
-        wait_until(lambda: len(ids_in_use()) == 1, "the nodes use different tables")
-        is_hidden = any(one.name == name for one in hidden_tables(clients["b"].tables()))
-        assert is_hidden or clients["b"].counters(name)["k"].read() == len(everyone)
-        for client in everyone:
-            client.counters(name)["later"].add(1)
-        assert {client.counters(name)["later"].read() for client in everyone} == {len(everyone)}
+        (table_id,) = create_at_once(clients.values(), name)
+        for client in clients.values():
+            assert [one.table_id for one in client.tables() if one.name == name] == [table_id]
+            assert client.counters(name)["k"].read() == len(clients)
 
 
 def test_puts_that_follow_each_other_are_forwarded_between_old_and_new_nodes(clients):
-    """An old node would misread a put that names its predecessor, and reject later puts."""
     clients["b"].create_table("series")
     values = (b"first", b"second", b"third")
     for node, client in clients.items():

@@ -1,20 +1,18 @@
-"""Runs every command and option of every release against a running cluster."""
+"""Runs every command and option of the last release against a running cluster."""
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 from tests.compatibility.command_line import CommandLine
 from tests.compatibility.interface import Promises
-from tests.compatibility.release_order import is_at_least
 from tests.support.processes.cluster import RunningCluster
 
 NOT_FOUND, SIBLINGS, IN_USE = 3, 5, 6
 
 
-def use_commands(shell: CommandLine, cluster: RunningCluster, release: Path) -> None:
-    """Run the commands on a cluster in which one node runs ``release``."""
+def use_commands(shell: CommandLine, cluster: RunningCluster) -> None:
+    """Run the commands on a cluster in which one node runs the last release."""
     nodes = ",".join(cluster.addresses)
 
     def ask(*words: str, code: int = 0, given: str = "") -> Any:
@@ -71,8 +69,7 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, release: Path) -> 
     use_bulk_deletes(shell, nodes, ask)
     use_test_commands(shell)
     use_balancer_and_compare_options(shell)
-    if is_at_least(release, "0.9.0"):  # The setting is refused while an older node is running.
-        use_sloppy_reads(shell, nodes, ask)
+    use_sloppy_reads(shell, nodes, ask)
     use_move_and_region_options(shell, nodes)
     start_nodes(shell, cluster)
 

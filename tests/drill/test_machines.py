@@ -3,7 +3,7 @@
 Each step takes one command on each machine that it concerns, and loses no acknowledged write. A
 continuous backup runs throughout, and in the end restores a moment at which a machine was dead.
 ``KVORUM_TEST_DRILL_CORES=2`` makes the machines smaller. ``KVORUM_TEST_DRILL_RELEASE`` names a
-directory with a compiled 0.8.0, which otherwise runs from its source as pure Python.
+directory with a compiled 0.9.0, which otherwise runs from its source as pure Python.
 """
 
 import os

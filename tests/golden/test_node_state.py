@@ -10,6 +10,7 @@ from kvorum.dynamodb.operations.store.catalog import TableRecord
 from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.backup.last_restorable import LastRestorable
 from kvorum.model.keyspace import SPACE_USERS
+from kvorum.model.tables import ExtraOption
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.health.rollbacks import Rollbacks, RollbackState
 from kvorum.storage.identity import CleanStop
@@ -41,14 +42,25 @@ def test_node_starts_with_the_stored_state():
     assert LastRestorable(node).period == RestorablePeriod(1, 2, 4_000_000_000)
 
 
-@pytest.mark.parametrize(("row", "is_upgraded"), [(b"\x01", True), (None, False)])
-def test_store_without_a_revision_waits_for_the_upgrade_of_its_peers(row, is_upgraded):
+@pytest.mark.parametrize(("row", "is_upgraded"), [(b"\x02", True), (b"\x01", False), (None, False)])
+def test_store_of_an_earlier_revision_waits_for_the_upgrade_of_its_peers(row, is_upgraded):
     harness = OneNode()
-    assert harness.node.store.get(b"\x00revision") == b"\x01"
+    assert harness.node.store.get(b"\x00revision") == b"\x02"
     if row is None:
         harness.node.store.delete(b"\x00revision")
+    else:
+        harness.node.store.put(b"\x00revision", row)
     harness.sync()
     assert harness.restart().node.is_upgraded == is_upgraded
+
+
+@pytest.mark.parametrize(("round_number", "is_upgraded"), [(b"\x03", False), (b"\x04", True)])
+def test_stored_round_says_whether_an_upgrade_has_finished(round_number, is_upgraded):
+    extra = b"\x91\x93\xafupgrade_round_2\xc0\x92" + round_number + b"\x00"
+    node = OneNode().node
+    options = msgspec.msgpack.decode(extra, type=tuple[ExtraOption, ...])
+    node.tables.learn([msgspec.structs.replace(node.registry.by_name("default"), extra=options)])
+    assert node.is_upgraded == is_upgraded
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,11 @@
 - ``cluster.py`` builds a simulated cluster, and ``measure.py`` makes each call in its own copy.
 - ``stored_file.py`` reads and writes ``stored.txt``.
 
-These modules must also run with the source of earlier releases, so that releases can be compared.
+These modules must also run with the source of the last release, so that releases can be compared.
 See "What works in an outage" in ``docs/internals/testing.md``.
 
 ``make outages ROWS='two dead: atomic'`` measures only the cells whose name, ``SITUATION: CALL``,
-matches. To measure an earlier release, run ``PYTHONPATH=ITS_SOURCE python -m tests.outages``.
+matches. To measure that release, run ``PYTHONPATH=ITS_SOURCE python -m tests.outages``.
 
 The asyncio client, the REST API and most commands have no rows, because they send the same
 requests.

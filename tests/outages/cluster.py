@@ -41,8 +41,6 @@ def _plan(shape: Shape, default: Plan) -> Plan:
         dynamodb=True,
         users=int(shape.has_users),
     )
-    if getattr(default, "table_layout", False):  # Earlier releases have the ring layout.
-        plan.table_layout = True
     if len(shape.machines) < len(shape.nodes):
         numbered = list(enumerate(shape.machines, 1))
         plan.servers = tuple(number for number, nodes in numbered for _ in nodes)

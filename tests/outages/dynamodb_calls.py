@@ -63,8 +63,6 @@ def prepare(app: Application) -> None:
     app.dynamodb("PutItem", **ORDERS, Item=key(app))
     app.dynamodb("PutItem", **person(app))
     app.saved["stream"] = created["TableDescription"]["LatestStreamArn"]
-    if app.cluster.shape.never_started:
-        return  # 0.8.0, with which the table can be compared, would refuse a vector index.
     vectors = {
         "IndexName": "similar",
         "VectorAttribute": {"AttributeName": "embedding"},

@@ -37,9 +37,8 @@ def calls_of(shape: Shape) -> list[Call]:
     if shape.has_users:
         # A secure cluster differs only in what a node must know before it serves a client.
         return [call for call in CALLS if Role.METADATA in call.needs]
-    unprepared = ("SearchVectors",) if shape.never_started else ()
     offered = [call for call in CALLS if not call.shapes or shape in call.shapes]
-    return [call for call in offered if not call.needs_users and call.name not in unprepared]
+    return [call for call in offered if not call.needs_users]
 
 
 def rows_of(shape: Shape) -> list[str]:

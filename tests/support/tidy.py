@@ -37,7 +37,7 @@ RELEASE_NAMES = (
     "0.9.0",
 )
 # The releases whose nodes and clients work with current nodes.
-SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.8.0") :]
+SUPPORTED_NAMES = RELEASE_NAMES[RELEASE_NAMES.index("0.9.0") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (
@@ -68,7 +68,7 @@ REGISTRY = re.compile(
 UNSUPPORTED_PEERS = re.compile(
     r"\b(older (node|client|program|importer|command|peer)s?|earlier (client|importer)s?"
     r"|(node|client|program|command|process|standby)e?s? (of|from) (kvorum |release )?"
-    r"(0\.[1-7]\.\d|(an? |the )?(older|earlier) release))".replace(" ", r"[\s#]+"),
+    r"(0\.[1-8]\.\d|(an? |the )?(older|earlier) release))".replace(" ", r"[\s#]+"),
     re.IGNORECASE,
 )
 

@@ -29,7 +29,6 @@ from kvorum.client.user_types import UserChanged
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError, OutcomeUnknown
 from kvorum.model.rate_limits import LIMITS, table_of
 from kvorum.model.users import (
-    NO_SALT,
     SALT_BYTES,
     AccessLevel,
     AclRegister,
@@ -136,7 +135,6 @@ class _Plan:
     """The records that restore the ``saved`` users into a cluster with the ``current`` ones."""
 
     def __init__(self, saved: UserRegistry, current: UserAnswer, keeps_keys: bool) -> None:
-        self._supports_salts = current.supports_salts
         self._keeps_keys = keeps_keys
         self._cluster = UserRegistry()
         for register in current.users:
@@ -166,18 +164,14 @@ class _Plan:
         is_superseded = known is not None and known.base > saved.base
         if is_superseded and present is None:
             return None
-        # Compatibility with 0.8.0: its nodes would refuse a key that has a salt.
-        if self._keeps_keys and not is_superseded and (self._supports_salts or not saved.salts):
+        if self._keeps_keys and not is_superseded:
             self.kept.append(saved.user)
             return saved if present is None else _with_keys_of(saved, present)
         if present is not None:
             self.existing.append(saved.user)
             return present
-        user, salt = removal_of(saved), salt_from(os.urandom(SALT_BYTES))
-        if not self._supports_salts:
-            # Compatibility with 0.8.0: without a salt, only a random serial number makes a key new.
-            user, salt = removal_of(replace(saved, last=saved.last + salt)), NO_SALT
-        self.renewed.append(with_new_key(user, salt))
+        salt = salt_from(os.urandom(SALT_BYTES))
+        self.renewed.append(with_new_key(removal_of(saved), salt))
         return self.renewed[-1]
 
 
@@ -309,11 +303,6 @@ def _warnings(saved: SavedUsers | None, plan: _Plan, secret_id: str, keys: Keys)
         warnings.append(
             "if you revoked a user's access key or right after the newest backup in this folder "
             "was made, revoke it again. `kvorum user list` shows the valid keys and rights"
-        )
-    if plan.renewed and keys is Keys.SAVED:
-        warnings.append(
-            "the access keys of these users cannot be kept, because not all nodes are upgraded: "
-            f"{', '.join(user.user for user in plan.renewed)}. Issue new ones with {NEW_KEY}"
         )
     if plan.renewed and secret_id and keys is Keys.UNDISCLOSED:
         warnings.append(

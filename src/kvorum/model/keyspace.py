@@ -85,8 +85,8 @@ KEY_NOTE_REAPED: Final = b"\x00note-reaped"
 KEY_NOTE_SKIPPED: Final = b"\x00note-skipped"
 # The sizes of the engine and of its records when disk space was shortest (u64 each).
 KEY_PEAK: Final = b"\x00peak"
-# The revision of the protocol (u8). Its absence from a store with data shows that the store is from
-# 0.8.0 or earlier (``protocol/tables/upgrade.py``).
+# The highest revision of the protocol with which the store has been opened (u8). Releases before
+# 0.9.0 did not store it (``protocol/tables/upgrade.py``).
 KEY_REVISION: Final = b"\x00revision"
 # The ``RollbackState`` (msgpack), which has the rollbacks of this disk that the node has found.
 KEY_ROLLBACK: Final = b"\x00rollback"

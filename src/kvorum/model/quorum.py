@@ -43,12 +43,9 @@ class Resolution(IntEnum):
 
 
 ResolutionName = Literal["siblings", "lww", "set", "map", "counter", "atomic"]
-# This bit of a mask of resolutions stands for the internal tables of consumers
-# (``model/consumers.py``). The next resolution must therefore have the value 7.
-# Compatibility with 0.8.0: its nodes refuse to add a member that does not set this bit.
-SUPPORTS_CONSUMERS: Final = 1 << 6
 # A bit mask of the conflict resolution modes that this release supports.
-KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution) | SUPPORTS_CONSUMERS
+# Compatibility with clients of 0.9.0: they also set bit 6, so the next mode must have the value 7.
+KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution)
 # A bit mask of the conflict resolution modes that every release supports.
 FIRST_RESOLUTIONS: Final = 0b11
 

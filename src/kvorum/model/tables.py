@@ -69,8 +69,11 @@ CREATED_ON_FIRST_USE: Final = (*OWN_TABLES, LEGACY_CONSUMERS)
 # of it overrides neither an earlier creation nor a change of the settings.
 CREATION_VERSION_END: Final = 1 << 43
 
-# Compatibility with 0.8.0: two extra options that only nodes use (``protocol/tables/upgrade.py``).
-# This one is set in the table ``default`` while some member may run that release.
+# Three extra options that only nodes use (``protocol/tables/upgrade.py``).
+# The version of this option of the table ``default`` says whether all members run this release.
+UPGRADE_ROUND: Final = "upgrade_round_2"
+# Compatibility with data of 0.8.0: the table ``default`` has this option if the cluster has run
+# that release. While it is True, nodes of 0.9.0 behave as 0.8.0 did, so it must not be reused.
 UPGRADE_PENDING: Final = "upgrade_pending"
 # This one never has a value. Its presence shows that a client has chosen the durability ``one``.
 DURABILITY_CHOSEN: Final = "durability_chosen"
@@ -317,6 +320,17 @@ def without_resets(settings: TableSettings) -> TableSettings:
     return msgspec.structs.replace(settings, extra=extra)
 
 
+def extra_option(settings: TableSettings, name: str) -> ExtraOption | None:
+    """Return the newest version of an extra option, even if that version is a reset."""
+    return next((option for option in settings.extra if option.name == name), None)
+
+
+def awaits_higher_durability(default: TableSettings) -> bool:
+    """Return whether an upgrade has yet to raise the durability of old tables."""
+    option = extra_option(default, UPGRADE_PENDING)
+    return option is not None and option.value is not None
+
+
 def with_chosen_durability(settings: TableSettings) -> TableSettings:
     """Return the settings with a mark that keeps an upgrade from raising their durability."""
     if settings.durability != Durability.ONE:
@@ -326,7 +340,7 @@ def with_chosen_durability(settings: TableSettings) -> TableSettings:
 
 def has_earlier_default_durability(settings: TableSettings) -> bool:
     """Return whether a table has the durability ``one`` from 0.8.0 or an earlier release."""
-    is_chosen = any(option.name == DURABILITY_CHOSEN for option in settings.extra)
+    is_chosen = extra_option(settings, DURABILITY_CHOSEN) is not None
     return settings.durability == Durability.ONE and not is_chosen
 
 
@@ -334,7 +348,7 @@ def without_upgrade_state(settings: TableSettings) -> TableSettings:
     """Return the settings that concern users, without the options that only nodes use."""
     if not settings.extra:
         return settings
-    hidden = UPGRADE_PENDING, DURABILITY_CHOSEN
+    hidden = UPGRADE_ROUND, UPGRADE_PENDING, DURABILITY_CHOSEN
     extra = tuple(option for option in settings.extra if option.name not in hidden)
     return msgspec.structs.replace(settings, extra=extra)
 

@@ -59,7 +59,6 @@ class ClientChannel(ABC):
         "closed",
         "forwards",
         "in_flight",
-        "is_outdated",
         "is_rate_limited",
         "resolutions",
         "tenant",
@@ -87,8 +86,6 @@ class ClientChannel(ABC):
         self.caller: Caller | None = None
         # Whether the other end understands ``Progress`` messages.
         self.wants_progress = False
-        # Compatibility with clients of 0.8.0: whether the other end is one, or is a node of 0.8.0.
-        self.is_outdated = False
 
     @abstractmethod
     def send(self, frame: bytes) -> None:

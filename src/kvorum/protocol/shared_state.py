@@ -88,11 +88,12 @@ class SharedState:
         # A disk counts as new until it has had a complete replica of some partition.
         self.has_new_disk = not any(store.get(KEY_COMPLETE) or b"")
         self.confirmation = Confirmation(env, self.timers, ring, me, self.has_new_disk)
-        # Compatibility with 0.8.0: whether all members have been upgraded from that release. Only
+        # Whether all members run this release, so that new formats may be used. Only
         # ``tables/upgrade.py`` modifies it. It becomes False again after a rollback.
         self.is_upgraded = True
-        # Compatibility with 0.8.0: the monotonic time at which this node saw the upgrade finish.
-        self.upgraded_at: int | None = None
+        # Compatibility with data of 0.8.0: the monotonic time at which this process opened such a
+        # store or an older one, or None if it has not.
+        self.old_store_opened_at: int | None = None
         self.shared_limits = SharedLimits(env)
         self.queries = PeerQueries(env, self.timers, store.nonce)
         self.when_durable = DurabilityQueue(store)

@@ -17,7 +17,6 @@ import structlog
 
 from kvorum.base.config import NodeConfig
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.server.disk.start_conversion import TABLE_LAYOUT, ConversionPostponed
 from kvorum.storage.migrations.chunks import OnProgress
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import Hello, Reject
@@ -25,7 +24,6 @@ from kvorum.wire.messages.handshake import ROLE_CONVERTING
 
 INTERVAL_SECONDS: Final = 10.0  # For log entries, and at most for notices.
 NOTICES_PER_REPLACEMENT_PERIOD: Final = 4
-UNKNOWN_ROLE: Final = "role"  # The code with which a node of 0.8.0 rejects a notice.
 
 
 class ConversionNotices:
@@ -47,7 +45,6 @@ class ConversionNotices:
         self._log = structlog.get_logger("kvorum")
         self._began = self._logged_at = monotonic()
         self._percent = 0
-        self._has_old_peer = False
 
     @contextmanager
     def running(self) -> Iterator[OnProgress]:
@@ -69,15 +66,6 @@ class ConversionNotices:
         if now - self._logged_at >= INTERVAL_SECONDS:
             self._logged_at = now
             self._log.info("conversion_progress", to=self._goal, percent=self._percent)
-        # Compatibility with 0.8.0: its nodes ignore the notices, and would replace this node.
-        if self._has_old_peer and self._goal != TABLE_LAYOUT and self._replace_after_seconds:
-            elapsed = now - self._began
-            expected = elapsed * total / done if done and elapsed >= INTERVAL_SECONDS else elapsed
-            if expected > self._replace_after_seconds / 2:
-                raise ConversionPostponed(
-                    "nodes of 0.8.0 could replace it during such a long conversion; restart it "
-                    "when all nodes are upgraded"
-                )
 
     async def _notify_all(self, ended: Future[None]) -> None:
         others = [member for member in self._topology.members if member.id != self._me]
@@ -99,7 +87,5 @@ class ConversionNotices:
                 member.id,
                 converted_percent=self._percent,
             )
-            if (await self._ask(hello, member)).code == UNKNOWN_ROLE:
-                self._has_old_peer = True
-                return
+            await self._ask(hello, member)
             await asyncio.sleep(min(period or INTERVAL_SECONDS, INTERVAL_SECONDS))

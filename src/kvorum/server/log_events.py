@@ -220,7 +220,7 @@ MEANINGS: Final[dict[str, dict[str, str]]] = {
     },
     "Tables and topology": {
         "table_learned": "The node learned that a table was created, changed or dropped.",
-        "upgrade_finished": "The node found that all members are upgraded from 0.8.0.",
+        "upgrade_finished": "The node found that all members have been upgraded to its release.",
         "durability_raised": (
             "After an upgrade, the durability of `table` changed from `one` to `quorum`."
         ),

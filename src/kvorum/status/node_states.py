@@ -232,17 +232,11 @@ def conversion_notes(statuses: Statuses) -> list[str]:
         for name, percent in sorted(converting.items())
         if name not in answers
     ]
-    for name, answer in answers.items():
-        # Compatibility with 0.8.0: its obstacles concern a running conversion of the layout.
-        if answer.converted_percent >= 0:
-            notes.append(f"{name} is converting to the {answer.layout} layout")
-        elif answer.layout == "ring":
-            notes.append(f"{name} has the ring layout, which its upgrade will convert")
-        elif answer.conversion_obstacle:
-            notes.append(
-                f"{name} has not moved from LMDB to RocksDB, because {answer.conversion_obstacle}"
-            )
-    return notes
+    return notes + [
+        f"{name} has not moved from LMDB to RocksDB, because {answer.conversion_obstacle}"
+        for name, answer in answers.items()
+        if answer.conversion_obstacle
+    ]
 
 
 def certificate_text(answer: StatusAnswer) -> str:

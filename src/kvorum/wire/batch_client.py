@@ -50,7 +50,7 @@ from kvorum.wire.progress import PeerProgress
 # The types of operation in a batch.
 OP_PUT: Final = 1  # Merge the stored record in the body into the receiver's record.
 # Return the receiver's record. The body is empty, or is the digest of a record that the sender
-# already has (see ``RECORD_EQUAL``). Nodes of 0.8.0 ignore the body.
+# already has (see ``RECORD_EQUAL``).
 OP_GET: Final = 2
 OP_HINT: Final = 3  # Keep the record in the body as a hint for an unreachable owner.
 # Merge all records in the body, which belong to one partition and are sorted by key.

@@ -8,7 +8,6 @@ import kvorum
 from kvorum.client.core.doubtful_writes import DoubtfulWrites
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.testing import Cluster
-from kvorum.wire.client_frames import PutRequest
 
 pytestmark = pytest.mark.pure
 
@@ -63,10 +62,7 @@ WRITES = {
 
 
 @pytest.mark.parametrize("kind", WRITES)
-@pytest.mark.parametrize("is_old_leader", [False, True], ids=["leader", "leader of 0.8.0"])
-def test_delayed_write_is_refused_after_the_next_write(delays, monkeypatch, kind, is_old_leader):
-    if is_old_leader:
-        monkeypatch.setattr(PutRequest, "is_cancellation", False)
+def test_delayed_write_is_refused_after_the_next_write(delays, kind):
     delays.leave_in_doubt(lambda: WRITES[kind](delays.seats))
     delays.seats.put("k", b"10")
     delays.release()
@@ -95,10 +91,7 @@ def test_all_writes_of_a_batch_are_canceled(delays):
     assert delays.seats.get("k").value == b"10"
 
 
-@pytest.mark.parametrize("is_old_leader", [False, True], ids=["leader", "leader of 0.8.0"])
-def test_write_that_was_applied_in_time_stays_applied(delays, monkeypatch, is_old_leader):
-    if is_old_leader:
-        monkeypatch.setattr(PutRequest, "is_cancellation", False)
+def test_write_that_was_applied_in_time_stays_applied(delays):
     delays.leave_in_doubt(lambda: delays.seats.add("k", 1))
     delays.release()
     delays.seats.add("k", 10)

@@ -10,7 +10,7 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.put_id_transfer import PutIdTransfers
 from kvorum.features.atomic.raft.saved_put_ids import SavedPutIds, read_rows
-from kvorum.protocol.tables.upgrade import Upgrade
+from kvorum.model.keyspace import KEY_REVISION, SPACE_PUT_IDS
 from kvorum.simulator.checks.dynamodb.availability import owners_of
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
@@ -161,20 +161,15 @@ def test_saved_put_ids_are_deleted_after_two_retry_windows(counter):
     assert log.saved_put_ids.index_by_id == log.index_by_put_id == {}
 
 
-def test_nothing_is_stored_and_retries_are_refused_during_an_upgrade(counter, monkeypatch):
-    monkeypatch.setattr(
-        Upgrade, "on_default_changed", lambda self: setattr(self._shared, "is_upgraded", False)
-    )
-    for process in counter.world.running:
-        process.node.is_upgraded = False
-    earlier_rows = counter.rows()
+def test_retry_is_refused_just_after_the_upgrade_of_a_store_without_saved_ids(counter):
     counter.add()
-    assert counter.attempt(0, 1, counter.owners[0]) == 1
+    for process in counter.world.running:  # Make each store one of 0.8.0.
+        process.node.store.delete(KEY_REVISION)
+        process.node.store.drop_range(SPACE_PUT_IDS, SPACE_PUT_IDS + b"\xff")
     counter.play(
         *(f"stop {name}" for name in "abc"), *(f"start {name}" for name in "abc"), "pass 3s"
     )
     assert counter.attempt(0, 3, counter.owners[0]) == 500
-    assert counter.rows() == earlier_rows
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,8 @@ from kvorum.model.dynamodb_locks import COMMIT_RECORD_PREFIX, TOKEN_LIFETIME_US
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import partition_key_of, record_of
-from kvorum.model.tables import UPGRADE_PENDING, ExtraOption
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
-from kvorum.protocol.tables.upgrade import Upgrade
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from tests.costs.two_regions import LOADS, ratios
@@ -240,30 +238,6 @@ def test_first_leader_after_a_failover_has_the_records_of_the_other_owners(compa
         gets = [{"Get": {"TableName": TABLE, "Key": {"id": {"S": key}}}} for key in expected]
         responses = cluster.call("TransactGetItems", TransactItems=gets)["Responses"]
     assert all(responses) == compares
-
-
-def test_undo_values_wait_for_the_upgrade_and_then_limit_a_rollback() -> None:
-    cluster = TwoRegions().start()
-    node = cluster.world.process(1).node
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Upgrade, "update", lambda _: None)
-        for process in cluster.world.running:
-            process.run_turn(lambda one=process.node: begin_upgrade(one))
-        cluster.transact(a="1", b="1")
-        cluster.sleep(0.1)
-        assert not cluster.with_undo_values(1)
-        assert not records_with_key(cluster, 1, CUT_RECORD_KEY[0])
-        assert not node.status(0).rollback_limits
-    cluster.sleep(5)
-    cluster.transact(a="2", b="2")
-    cluster.sleep(0.1)
-    assert len(cluster.with_undo_values(1)) == 2
-    cluster.sleep(1)
-    assert node.status(0).rollback_limits
-
-
-def begin_upgrade(node) -> None:
-    node.tables.upgrade._store_option(ExtraOption(UPGRADE_PENDING, True, (1, 0)))
 
 
 def test_cluster_with_one_region_has_no_cuts(monkeypatch) -> None:

@@ -16,7 +16,7 @@ from kvorum.model.dynamodb_cuts import CutRecord
 
 
 def keeps_whatever_has_arrived(patch):
-    """This is the rule of 0.8.0, whose transactions have no cuts."""
+    """Transactions get no cuts, so a failover can split them."""
     patch.setattr(CutGuard, "needs_cuts", False)
 
 

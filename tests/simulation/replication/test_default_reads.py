@@ -3,7 +3,6 @@
 import pytest
 
 import kvorum
-from kvorum.client.core import connection_pool
 from kvorum.protocol.requests.local_get import LocalChannel
 from kvorum.testing import Cluster
 from kvorum.wire.client_frames import READ_FIRST, lacks_owners, put_frame
@@ -65,17 +64,6 @@ def test_update_of_siblings_needs_no_owners(without_two_owners):
     client, _ = without_two_owners
     stored = client.table("default").update("k", lambda values: b"".join(values) + b"2")
     assert (stored.value, stored.partial_read) == (b"12", True)
-
-
-@pytest.mark.parametrize(("resolution", "is_served"), [("siblings", True), ("lww", False)])
-def test_gets_of_a_0_8_0_client_stay_sloppy_only_in_tables_with_siblings(
-    resolution, is_served, monkeypatch
-):
-    monkeypatch.setattr(connection_pool, "REVISION", 0)
-    with Cluster(nodes=5) as cluster, cluster.client() as client:
-        client.create_table("t", resolution=resolution)
-        cluster.kill(owners_of(client, "k", "t"))
-        assert isinstance(outcome(client.table("t").get, "k"), kvorum.Found) is is_served
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])

@@ -36,9 +36,9 @@ def freeze_coordinator(cluster, resolution):
     return table, node
 
 
-@pytest.fixture(params=["with deadlines", "earlier release"])
+@pytest.fixture(params=["with deadlines", "without deadlines"])
 def any_client(request, monkeypatch):
-    if request.param == "earlier release":
+    if request.param == "without deadlines":
         monkeypatch.setattr(Put, "expire_after", lambda put, lifetime_us, connection: None)
 
 

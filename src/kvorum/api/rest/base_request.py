@@ -14,7 +14,7 @@ from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
-from kvorum.wire.client_frames import DEFAULT, READ_FIRST
+from kvorum.wire.client_frames import READ_FIRST
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, Message
@@ -111,13 +111,7 @@ class AdmittedRequest(NodeRequest):
 
     def _put_flags(self, options: Options, context: bytes) -> int:
         """Return ``READ_FIRST`` if a put replaces the key's current values, and otherwise 0."""
-        if context:
-            return 0
-        if options.replace != DEFAULT:
-            return READ_FIRST if options.replace else 0
-        # Compatibility with 0.8.0: its 404 has no context, so a client that has read a missing key
-        # there sends none. That put must not replace a value that was written after the read.
-        return READ_FIRST if self.connection.driver.node.is_upgraded else 0
+        return 0 if context or options.replace == 0 else READ_FIRST
 
     def _on_admission(self, may_start: bool) -> None:
         try:

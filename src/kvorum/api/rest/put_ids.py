@@ -79,11 +79,7 @@ class SentPut:
         self._began_at = 0  # When this request's first attempt was sent.
 
     def set_deadline(self, node: Node, table: bytes) -> None:
-        """Give the next attempt a deadline, if the put can have one."""
-        # Compatibility with 0.8.0: its forwarder would hold an expired put for a frozen leader, and
-        # it cannot read the deadline of a put with a supplied id.
-        if not node.is_upgraded and (self._open is None or table not in node.registry.plain):
-            return
+        """Give the next attempt a deadline."""
         self._table, self._sent_at = table, node.handshakes.steady
         if not self._start_within:
             self._began_at = self._sent_at

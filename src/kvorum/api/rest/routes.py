@@ -111,8 +111,8 @@ _OPTION_DESCRIPTIONS: Final = {
     ),
     "replace": (
         "Whether a write without X-Kvorum-Context replaces all current values of the key, which "
-        "is the default once all nodes are upgraded. With false, the write is blind: it reads "
-        "nothing, so values accumulate as siblings."
+        "is the default. With false, the write is blind: it reads nothing, so "
+        "values accumulate as siblings."
     ),
     "ttl_seconds": (
         "Time to live: the value expires after this many seconds, or never with `forever`. The "

@@ -18,15 +18,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from kvorum.base.overrides import override
 from kvorum.client.arguments import TABLE_DEFAULTS
-from kvorum.client.core.node_connection import NodeConnection
-from kvorum.client.ops.requests import WRITTEN, Put
-from kvorum.client.results import Stored
+from kvorum.client.ops.requests import Put
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, QuorumNotMet
 from kvorum.model.quorum import Resolution
 from kvorum.wire.client_frames import CANCEL_TYPE, CANCEL_VALUE, CHANGE, TOMBSTONE, WHOLE_RECORD
-from kvorum.wire.messages.base import ClientAnswer
 
 CANCEL_OPTIONS: Final = replace(TABLE_DEFAULTS, content_type=CANCEL_TYPE)
 
@@ -53,18 +49,6 @@ class Cancellation(Put[Any]):
         self.repeatable = self.is_idempotent = True
         self.hedge_delay_us = put.hedge_delay_us
         self.requested_by = put.sequence
-
-    @override
-    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
-        # Compatibility with 0.8.0: it logs a refusal only if the request has the flag ``RESENT``.
-        if self.first_sent_at < 0:
-            self.first_sent_at = self.sent_at
-        return Put.frame(self, number, connection, lowest_open)
-
-    @override
-    def read(self, payload: bytes, message: ClientAnswer | None) -> Stored[Any]:
-        # Compatibility with 0.8.0: it responds with the result of a write that it has applied.
-        return WRITTEN
 
     @property
     def error_for_next_write(self) -> KvorumError | None:

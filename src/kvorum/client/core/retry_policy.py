@@ -106,21 +106,17 @@ def lacks_quorum(code: int, text: str) -> bool:
     return code == QUORUM_NOT_MET and " in time" not in text
 
 
-def can_yield(put: Put[Any], connection: NodeConnection) -> bool:
+def can_yield(put: Put[Any]) -> bool:
     """Return whether the next attempt can have the flag ``YIELDS`` instead of a short deadline.
 
     In other tables, a later write may leave no value. A put that has expired does not yield again,
     because other clients could keep it from ever writing a busy key.
     """
-    welcome = connection.welcome
     return (
         put.resolution is Resolution.SIBLINGS
         and put.flags & READ_FIRST != 0
         and put.to_owner
         and not (put.repeatable or put.failures.shed)
-        # Compatibility with 0.8.0: it ignores the flag.
-        and welcome is not None
-        and welcome.revision >= 1
     )
 
 
@@ -194,9 +190,7 @@ class RetryPolicy:
         for other in self._routes.candidates(put):
             if other.ready and other is not connection:
                 return False
-        # Compatibility with 0.8.0: it would take the flag for the sign of a retry.
-        welcome = connection.welcome
-        return welcome is not None and welcome.revision >= 1
+        return True
 
     def _must_queue(self, request: Request[Any], now: int) -> bool:
         """Return whether a get or put has no alternative to waiting for a busy node."""

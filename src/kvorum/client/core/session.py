@@ -515,7 +515,7 @@ class ClientSession(PendingRequests):
         """Decide whether a put may move after this attempt, and give the attempt its deadline."""
         if put.retries_by_default and not put.is_pinned:
             put.repeatable = True
-        put.yields = can_yield(put, connection)
+        put.yields = can_yield(put)
         put.has_one_connection = self._policy.has_one_connection(put, connection)
         put.expire_after(attempt_lifetime(put, connection, self.io.now), connection)
         if put.later is not None:

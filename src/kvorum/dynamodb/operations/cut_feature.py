@@ -21,7 +21,6 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.standby_lag import STANDBYS
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.dynamodb_names import CATALOG_TABLE
-from kvorum.model.tables import DEFAULT_TABLE_ID, UPGRADE_PENDING
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.due_index import END_OF_TIME, UNDO
@@ -32,7 +31,6 @@ if TYPE_CHECKING:
     from kvorum.dynamodb.operations.api_state import ApiState
     from kvorum.dynamodb.operations.cut_rounds import CutRounds
 
-ROLLBACK_LIMIT: Final = "0.8.0 cannot read the changes of recent DynamoDB transactions"
 # The other owners leave undo values to the preferred leader for this many probe intervals.
 FOLLOWER_DELAY_INTERVALS: Final = 30
 # A member checks this often whether it has closed a cut, until the next probe arrives.
@@ -113,10 +111,8 @@ class TransactionCuts(Feature):
         if not node.ring.remote_entries:
             due = node.records.due
             waiting = due.due_partitions(UNDO, END_OF_TIME)
-            return node.is_upgraded and any(
-                not due.may_be_due(UNDO, partition, self.removable) for partition in waiting
-            )
-        if not (self._guard.needs_cuts and self._atomic.groups.primary_region.is_here):
+            return any(not due.may_be_due(UNDO, partition, self.removable) for partition in waiting)
+        if not self._atomic.groups.primary_region.is_here:
             return False
         first = self._atomic.absent.region_members[:STANDBYS]
         is_stalled = node.env.now - self._preceding_safe_at > 2 * CURRENT_LAG.us
@@ -224,17 +220,9 @@ class TransactionCuts(Feature):
     def describe(self, status: StatusAnswer) -> None:
         """Raise the lags from the primary region, so that they cover what a failover reverts."""
         node, primary_region = self._node, self._atomic.groups.primary_region
-        catalog, default = (
-            node.registry.by_name(CATALOG_TABLE),
-            node.registry.live(DEFAULT_TABLE_ID),
-        )
-        if catalog is None or default is None:
+        if node.registry.by_name(CATALOG_TABLE) is None or not self._guard.needs_cuts:
             return
-        # Compatibility with 0.8.0: the option exists only in a cluster that has run that release.
-        has_upgraded = any(option.name == UPGRADE_PENDING for option in default.extra)
-        if has_upgraded and (catalog.id in self._fences.versions or self._guard.highest_used):
-            status.rollback_limits = [*status.rollback_limits, ROLLBACK_LIMIT]
-        for other in status.regions if self._guard.needs_cuts else ():
+        for other in status.regions:
             secondary = other.name if primary_region.is_here else region_name(node.ring.region)
             covering = partial(_covering, self._safe_at.get(secondary))
             if primary_region.is_here:

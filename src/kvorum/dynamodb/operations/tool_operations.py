@@ -17,7 +17,7 @@ from kvorum.dynamodb.operations.api_call import ApiCall, Operation
 from kvorum.dynamodb.operations.errors import Failure, invalid
 from kvorum.dynamodb.operations.items.single_item import check_write, copied_write_of, write_of
 from kvorum.dynamodb.operations.key_reports import report_writes
-from kvorum.dynamodb.operations.leader_functions import ITEM_CHANGED, TOUCH_ITEM, encode
+from kvorum.dynamodb.operations.leader_functions import ITEM_CHANGED, encode
 from kvorum.dynamodb.operations.runtime import Steps
 from kvorum.dynamodb.operations.schema.key_encoding import digest
 from kvorum.dynamodb.operations.schema.request_types import DeleteItem, PutItem, StreamSpecification
@@ -148,13 +148,8 @@ def load_items(call: ApiCall) -> Steps[bytes]:
         table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
         outcomes = yield from _put_items(call, table, request.items, request.allows_unindexed)
     else:
-        record, table = yield from _open_restored(call, request)
+        _, table = yield from _open_restored(call, request)
         outcomes = yield from _put_items(call, table, request.items, allows_unindexed=True)
-        # Compatibility with 0.8.0: its leaders refuse an item that does not fit an index.
-        for number, outcome in enumerate(outcomes):
-            if outcome is not None and outcome.name == "ValidationException":
-                item = request.items[number]
-                outcomes[number] = yield from _put_unindexable(call, record, table, item)
     return encode([None if error is None else error.document() for error in outcomes])
 
 
@@ -214,27 +209,6 @@ def _put_of(
         return copied_write_of(table, request) if allows_unindexed else write_of(table, request)
     except Failure as failure:
         return failure
-
-
-def _put_unindexable(
-    call: ApiCall, record: TableRecord, table: DynamoTable, item: msgspec.Raw
-) -> Steps[Failure | None]:
-    """Restore an item that is older than one of the table's indexes and invalid for that index.
-
-    PutItem would refuse the item. The item is therefore written without indexes first, and then
-    added to the indexes for which it is valid, as when an index is added to a table.
-    """
-    write = yield from call.compute(
-        bytes(item), partial(_put_of, DynamoTable(record, table.id, [], 0), item)
-    )
-    if isinstance(write, Failure):
-        return write
-    touch = ItemWrite(table, write.storage_key, table.schema.only(write.item), TOUCH_ITEM, b"")
-    for step in (write, touch):
-        (answer,) = yield from write_all(call, [step])
-        if isinstance(answer, Failure):
-            return answer
-    return None
 
 
 def _restored_record(call: ApiCall, request: TableRequest) -> TableRecord:

@@ -140,7 +140,6 @@ class AbsentMembers:
                 if owner != core.me and owner not in absent and core.env.reaches(owner):
                     by_owner.setdefault(owner, []).append(partition)
         for owner, shared in by_owner.items():
-            # Compatibility with 0.8.0: its nodes do not know this query.
             if core.peer_features.handles(owner, AppliedQuery):
                 core.queries.ask(owner, AppliedQuery(0, shared), AppliedResponse, on_result)
 

@@ -39,7 +39,6 @@ class CutGuard:
     """Refuses the writes that could split a transaction in a failover, or after one."""
 
     def __init__(self, shared: SharedState) -> None:
-        self._shared = shared
         self._ring = shared.ring
         # The highest cut of any commit record that this process has accepted as a leader.
         self.highest_used = 0
@@ -51,8 +50,7 @@ class CutGuard:
     @property
     def needs_cuts(self) -> bool:
         """Whether each new transaction must belong to a cut."""
-        # Compatibility with 0.8.0: it cannot read undo values.
-        return bool(self._ring.remote_entries) and self._shared.is_upgraded
+        return bool(self._ring.remote_entries)
 
     def check(self, put: PutRequest, record: bytes) -> None:
         """Examine a call of a leader function on ``record``. Raises ``NotWritten``."""

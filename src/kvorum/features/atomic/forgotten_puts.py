@@ -1,7 +1,7 @@
 """Decides whether a put may be a retry that the leader cannot recognize.
 
 A leader normally knows the ids of all recent puts (``raft/saved_put_ids.py``). It can lack some
-after most owners have lost their logs, and around an upgrade from 0.8.0, which saves no ids.
+after most owners have lost their logs, and just after it has opened a store of 0.8.0 or earlier.
 
 A native retry says when it was first sent. The retry of an AWS SDK does not, so the age of the
 entries with unknown ids must decide whether it is safe to execute.
@@ -43,11 +43,9 @@ def learn_put_ids(core: Core, log: RaftLog, entries: PageEntries) -> None:
 def _may_lack_ids(core: Core, log: RaftLog) -> bool:
     if log.saved_put_ids.gap_index:
         return True
-    # Compatibility with 0.8.0: no ids are stored until all nodes are upgraded.
-    upgraded_at = core.upgraded_at
-    return not core.is_upgraded or (
-        upgraded_at is not None and core.env.now - upgraded_at < core.requests.put_ids.window_us
-    )
+    # Compatibility with data of 0.8.0: it has saved no ids.
+    opened_at = core.old_store_opened_at
+    return opened_at is not None and core.env.now - opened_at < core.requests.put_ids.window_us
 
 
 def _has_unknown_write(store: Store, log: RaftLog, table_id: bytes, since: int) -> bool:

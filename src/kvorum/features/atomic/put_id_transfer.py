@@ -39,10 +39,7 @@ class PutIdTransfers:
     def copy_ids(self, log: RaftLog) -> None:
         """Start to copy a log's missing ids. After a failure, the next heartbeat starts again."""
         features = self._core.peer_features
-        # Compatibility with 0.8.0: such a leader has saved no ids.
-        if features.lacks(log.leader_id, SavedIdsQuery):
-            log.saved_put_ids.is_awaited = False
-        elif log.partition not in self._copying and features.handles(log.leader_id, SavedIdsQuery):
+        if log.partition not in self._copying and features.handles(log.leader_id, SavedIdsQuery):
             self._ask(
                 log.leader_id, SavedIdsQuery(0, log.partition, log.saved_put_ids.gap_index, 0)
             )

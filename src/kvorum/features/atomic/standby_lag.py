@@ -86,8 +86,7 @@ class StandbyLag:
 
     def _is_needed(self) -> bool:
         core, ring = self._core, self._core.ring
-        # Compatibility with 0.8.0: it does not know the messages of a standby monitor.
-        if not (ring.remote_entries and self._primary_region.is_here and core.is_upgraded):
+        if not (ring.remote_entries and self._primary_region.is_here):
             self._progress_at = core.env.now
             return False
         others = [region for region in ring.topology.regions if region != ring.region]

@@ -154,10 +154,6 @@ class Forgetting:
             names = _names(topology, unknown)
             self._obstacles[member] = f"these nodes are not connected: {names}"
             return
-        # Compatibility with 0.8.0: its nodes do not object after a crash.
-        if outdated := [node for node in asked if core.peer_features.is_outdated(node)]:
-            self._obstacles[member] = f"these nodes are not upgraded: {_names(topology, outdated)}"
-            return
         query = ForgetQuery(0, member.id, topology.epoch)
         conclude = partial(self._conclude, group, member, query)
         core.queries.ask_all(dict.fromkeys(asked, query), ForgetResponse, conclude)

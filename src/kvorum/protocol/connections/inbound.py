@@ -523,7 +523,6 @@ class InboundSession(ConnectionSession):
             return
         self._hello = hello
         connection.wants_progress = hello.wants_progress
-        connection.is_outdated = hello.wants_progress and not hello.revision
         sessions.member_count += self.is_member
         if self.is_member:
             connection.tenant = ""

@@ -8,7 +8,7 @@ for other settings.
 
 The resolution is part of the id, because one table cannot hold the records of two resolutions. The
 voters therefore choose one id before any node stores it (``name_claims.py``). If a name gets two
-tables nevertheless, as it can during an upgrade, the table that loses is dropped if it is still
+tables nevertheless, as it can if the voters restart, the table that loses is dropped if it is still
 empty. Otherwise it is hidden (``hidden_tables.py``).
 """
 
@@ -79,10 +79,6 @@ class _Creation:
         tables.check_writable()
         outcome = f"table {create.name} was not created"
         if not tables.changes.has_voters(self._client, create.request, outcome, self._retry):
-            return
-        # Compatibility with 0.8.0: its voters ignore claims.
-        if not shared.is_upgraded:
-            self._store()
             return
         vote = NameVote(shared, tables.voters, tables.claims, wanted)
         tables.changes.claim_name(self._client, create.request, vote, partial(self._on_vote, vote))

@@ -20,6 +20,7 @@ from kvorum.model.tables import (
     DEFAULT_TABLE_ID,
     UPGRADE_PENDING,
     TableSettings,
+    awaits_higher_durability,
     creation_version,
     difference,
     encode_settings,
@@ -75,7 +76,7 @@ def requested_table(shared: SharedState, create: TableCreate) -> TableSettings:
         quorum, asked = shared.ring.n // 2 + 1, settings
         settings = replace(asked, r=quorum, w=quorum, durability=Durability.QUORUM, sloppy=False)
         _check_fixed(settings, asked, create.options)
-    elif shared.is_upgraded or "durability" in create.options:
+    elif "durability" in create.options or not awaits_higher_durability(default):
         settings = with_chosen_durability(settings)
     if is_atomic or create.id_from_name:
         # Applications that create an atomic table on nodes that cannot reach each other must get
@@ -225,7 +226,8 @@ def after_restore(
             f"table {restore.name!r} belongs to the DynamoDB API, so its settings cannot be changed"
         )
     options = dict.fromkeys(extra_options_of(current)) | restore.options
-    options.pop(UPGRADE_PENDING, None)  # This describes a cluster, and not the table.
+    # Compatibility with data of 0.8.0: its backups can have this option, which describes a cluster.
+    options.pop(UPGRADE_PENDING, None)
     settings = with_extra_options(current, options, next_version(current))
     if len(encode_settings(settings)) > SETTINGS_BYTES_MAX:
         raise BadRequest(

@@ -23,14 +23,7 @@ from kvorum.model.tables import (
     settings_error,
     without_upgrade_state,
 )
-from kvorum.model.users import (
-    NO_SALT,
-    SALT_BYTES,
-    AclRegister,
-    UserRegistry,
-    register_error,
-    salt_from,
-)
+from kvorum.model.users import SALT_BYTES, AclRegister, UserRegistry, register_error, salt_from
 from kvorum.protocol.background.scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import ClockLease
 from kvorum.protocol.environment import ClientChannel
@@ -274,14 +267,9 @@ class Tables:
             limits.append(AclRegister(subject, kind, last=limit, version=version))
         return limits
 
-    @property
-    def supports_salts(self) -> bool:
-        # Compatibility with 0.8.0: its nodes would refuse an access key that has a salt.
-        return self._shared.is_upgraded
-
     def new_salt(self) -> int:
         """Return the salt for a new access key."""
-        return salt_from(self._shared.env.entropy(SALT_BYTES)) if self.supports_salts else NO_SALT
+        return salt_from(self._shared.env.entropy(SALT_BYTES))
 
     def check_writable(self) -> None:
         """Raise ``Overloaded`` if the store currently refuses writes."""

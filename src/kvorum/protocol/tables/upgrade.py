@@ -1,20 +1,21 @@
-# Compatibility with 0.8.0: this module serves only the upgrade of clusters that have run it.
-"""Finds out when all members have been upgraded from 0.8.0, and then raises the durability.
+"""Finds out when all members run this release, and then raises the durability of old tables.
 
-The result is ``SharedState.is_upgraded``. It is kept in an extra option of the table ``default``,
-which every release stores and gossips without knowing its meaning. A node therefore remembers it
-after a restart, and learns it from any member while others are down. The option has three states:
+The result is ``SharedState.is_upgraded``. It is kept in the extra option ``UPGRADE_ROUND`` of the
+table ``default``, which every release stores and gossips without knowing its meaning. A node
+therefore remembers it after a restart, and learns it from any member while others are down. The
+option never has a value, because the previous release would show that to users and save it in
+backups. Its version counts *rounds* instead:
 
 - *absent*: no member has run an earlier release, so a new cluster is upgraded from the start;
-- *set*: a node has opened the store of an earlier release, or is connected to a member that runs
+- *odd*: a node has opened the store of an earlier release, or is connected to a member that runs
   one. This also happens after a rollback;
-- *reset*: since then, a node has been connected to all members at once, and all were upgraded.
+- *even*: since then, a node has been connected to all members at once, and all were upgraded.
 
 A node with a new disk that starts in the middle of an upgrade cannot tell its cluster from a new
-one, until it has met a member of 0.8.0 or has fetched the tables.
+one, until it has met a member of the previous release or has fetched the tables.
 
-The default durability was ``one`` up to 0.8.0. Once the option is reset, such tables change to
-``quorum``, unless a client has chosen ``one`` on an upgraded node (``model/tables.py``).
+The default durability was ``one`` up to 0.8.0. In a cluster with data from then, such tables change
+to ``quorum`` after the upgrade, unless a client has chosen ``one`` since (``model/tables.py``).
 """
 
 from collections.abc import Callable
@@ -28,15 +29,18 @@ from kvorum.model.quorum import Durability
 from kvorum.model.tables import (
     DEFAULT_TABLE_ID,
     UPGRADE_PENDING,
+    UPGRADE_ROUND,
     ExtraOption,
     TableSettings,
+    awaits_higher_durability,
+    extra_option,
     has_earlier_default_durability,
 )
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.capabilities import REVISION
 
-# The version with which the option is first set. A reset has a higher one, so the snapshot of an
-# old disk does not undo a finished upgrade.
+# The version that an old store gives to an option. A finished upgrade has a higher one, so the
+# snapshot of an old disk does not undo it.
 FIRST_VERSION: Final = (1, 0)
 
 
@@ -46,16 +50,22 @@ class Upgrade:
     def __init__(self, shared: SharedState, adopt: Callable[[TableSettings], bool]) -> None:
         self._shared = shared
         self._adopt = adopt  # Merges, stores and broadcasts a table's settings.
-        self._old_members: set[int] = set()  # Those that ran 0.8.0 at their last handshake.
+        self._old_members: set[int] = set()  # Those whose last handshake had an old revision.
         self._raised_version = 0  # The registry's version when no durability was left to raise.
 
     def start(self) -> None:
         """Begin an upgrade if the store is from an earlier release. The tables must be loaded."""
         shared, store = self._shared, self._shared.store
-        if store.get(KEY_REVISION) is None:
+        revision = int.from_bytes(store.get(KEY_REVISION) or b"")
+        if revision < REVISION:
             # A first start can fail before it has stored the key, so an earlier start is no proof.
             # The disk of a node without peers counts as new forever.
-            if store.start_count > 1 and not (shared.has_new_disk and shared.peer_ids):
+            has_data = store.start_count > 1 and not (shared.has_new_disk and shared.peer_ids)
+            if revision or has_data:
+                self._store_option(ExtraOption(UPGRADE_ROUND, None, FIRST_VERSION))
+            # Compatibility with data of 0.8.0: it has no revision.
+            if has_data and not revision:
+                shared.old_store_opened_at = shared.env.now
                 self._store_option(ExtraOption(UPGRADE_PENDING, True, FIRST_VERSION))
             if store.writable:
                 store.put(KEY_REVISION, bytes([REVISION]))
@@ -64,11 +74,7 @@ class Upgrade:
 
     def on_default_changed(self) -> None:
         """Called when the settings of the table ``default`` have changed."""
-        shared, option = self._shared, self._option()
-        was_upgraded = shared.is_upgraded
-        shared.is_upgraded = option is None or option.value is None
-        if shared.is_upgraded and not was_upgraded:
-            shared.upgraded_at = shared.env.now
+        self._shared.is_upgraded = self._round_of(UPGRADE_ROUND) % 2 == 0
 
     def on_connected(self, member: int) -> None:
         """Called when the data connection to a member has opened."""
@@ -79,36 +85,45 @@ class Upgrade:
         self.update()
 
     def update(self) -> None:
-        """Set or reset the option if the connections allow that. This is called periodically.
+        """Begin the next round if the connections allow that. This is called periodically.
 
         Only open connections count. Otherwise, two nodes that remember different releases of one
         member would keep overruling each other.
         """
-        shared, option = self._shared, self._option()
-        round_number = 0 if option is None else option.version[0]
+        shared = self._shared
         if any(map(self._is_connected, self._old_members)):
             if shared.is_upgraded:
-                self._store_option(ExtraOption(UPGRADE_PENDING, True, (round_number + 1, 0)))
+                self._next_round(UPGRADE_ROUND)
             return
-        if option is None or (
-            shared.is_upgraded and self._raised_version == shared.registry.version
-        ):
+        if shared.is_upgraded and not self._may_have_old_tables:
             return
         members = [one.id for one in shared.ring.topology.members if one.state != "lost"]
         others = [member for member in members if member != shared.me]
         if not all(self._is_connected(one) or one in shared.env.on_demand for one in others):
             return
         if shared.is_upgraded:
-            self._raise_durability()
+            self._convert_old_tables()
         elif all(map(self._is_connected, others)):
-            self._raise_durability()
-            self._store_option(ExtraOption(UPGRADE_PENDING, None, (round_number + 1, 0)))
+            if self._may_have_old_tables:
+                self._convert_old_tables()
+            self._next_round(UPGRADE_ROUND)
             shared.env.report("upgrade_finished")
         elif shared.me == min(members, default=0):
             # In a large cluster, no node is connected to all members unless it asks for that.
             for member in others:
                 if not self._is_connected(member) and (link := shared.env.link_to(member)):
                     link.request_connection()
+
+    @property
+    def _may_have_old_tables(self) -> bool:
+        """Whether the cluster has run 0.8.0, and its tables have changed since the last check."""
+        has_old_data = extra_option(self._default(), UPGRADE_PENDING) is not None
+        return has_old_data and self._raised_version != self._shared.registry.version
+
+    def _convert_old_tables(self) -> None:
+        self._raise_durability()
+        if awaits_higher_durability(self._default()):
+            self._next_round(UPGRADE_PENDING)
 
     def _raise_durability(self) -> None:
         """Change the tables that still have the earlier default durability to ``quorum``."""
@@ -136,8 +151,13 @@ class Upgrade:
         assert default is not None
         return default
 
-    def _option(self) -> ExtraOption | None:
-        return next((one for one in self._default().extra if one.name == UPGRADE_PENDING), None)
+    def _round_of(self, name: str) -> int:
+        option = extra_option(self._default(), name)
+        return 0 if option is None else option.version[0]
+
+    def _next_round(self, name: str) -> None:
+        """Give an option the next version, without a value."""
+        self._store_option(ExtraOption(name, None, (self._round_of(name) + 1, 0)))
 
     def _store_option(self, option: ExtraOption) -> None:
         """Merge a version of the option. The table's other settings keep their versions."""

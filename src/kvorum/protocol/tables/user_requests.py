@@ -46,7 +46,8 @@ def handle_backup_request(
     request = message.request
     if isinstance(message, UserList):
         response = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
-        response.supports_salts = tables.supports_salts
+        # Compatibility with clients of 0.9.0: without this flag, a restore issues unsalted keys.
+        response.supports_salts = True
         client.send(encode(response))
         return
     tables.check_writable()

@@ -92,7 +92,7 @@ class StoreConversion:
         """Convert the layout within the engine, and return the damage that was tolerated."""
         expected = self.read_expected(tolerates_damage)
         progress = Progress(self._engine, 1, on_progress)
-        # Releases that know no table keys refuse the format, and 0.8.0 converts such a store back.
+        # Releases that know no table keys refuse the format.
         self._record(self._identity.engine, Layout.RING)
         move_to_table_keys(self._engine, progress)
         damage = ""

@@ -59,8 +59,7 @@ def copy_rows(source: Engine, target: Engine, identity: Identity, progress: Prog
             target.trim()
             trimmed_at = position.rows
         progress.on_written(len(rows))
-    # Compatibility with 0.8.0: with this row, its ``migrate-engine`` would continue an unfinished
-    # copy after the last table key, and so skip the remaining rows of the ring layout.
+    # Compatibility with data of 0.9.0: its unfinished copies lack this row, which it wrote last.
     if engine_row := markers[0]:
         target.commit([], [], [(KEY_ENGINE, engine_row)])
     target.trim()

@@ -77,8 +77,7 @@ class Hello(Message, tag=1):
     # connections.
     command: str = ""
     any_row: bool = False  # Unused, but keeps the positions of the later fields.
-    # The sender encodes scan results as arrays. Every node sets this, and clients do not.
-    array_scans: bool = False
+    array_scans: bool = False  # Every node sets this, and none reads it (``capabilities.py``).
     # How long a client waits for a response. By setting this, the client also declares that it
     # resends requests that the node sheds, and that it understands ``Contention``.
     timeout_us: int = 0
@@ -138,11 +137,9 @@ class Welcome(Message, tag=2):
     compares_checks: bool = False  # Unused, but keeps the positions of the later fields.
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
     put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.
-    # Compatibility with 0.8.0: its new disks adopt this layout. The value is always "table".
-    layout: str = "ring"
+    layout: str = "ring"  # Unused, but keeps the positions of the later fields.
     is_blank: bool = False  # The node has a new disk, and may lack tables (``confirmation.py``).
-    timed_terms: bool = False  # The node can lead in timed Raft terms (``raft/terms.py``).
-    # The node's HTTP API accepts them (``api/rest/event_ids.py``).
+    timed_terms: bool = False  # This flag and the next are unused too.
     relative_event_ids: bool = False
     offers_partial_reads: bool = False  # The node understands the flag ``FULL_READ`` of a put.
     revision: int = 0  # The revision of the protocol that the node follows (``capabilities.py``).

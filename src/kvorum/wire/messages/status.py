@@ -307,10 +307,8 @@ class StatusAnswer(ClientAnswer, tag=30):
     # The node's restrictions in the partitions that it owns.
     restrictions: list[Restriction] | None = None
     disk_shared_with: list[str] = []  # The other nodes on this node's file system.
-    # Compatibility with 0.8.0: its nodes can report the layouts "ring" and "undecided", and the
-    # progress of a conversion. Later nodes report "table", or nothing if they are volatile.
-    layout: str = ""
-    converted_percent: int = -1
+    layout: str = ""  # Always "table", or empty if the node keeps its data only in memory.
+    converted_percent: int = -1  # Unused, but keeps the positions of the later fields.
     # Why the node still has LMDB, which its user has not chosen, and what it needs for RocksDB.
     conversion_obstacle: str = ""
     # The unreachable members without which this node cannot finish catching up.
@@ -321,5 +319,5 @@ class StatusAnswer(ClientAnswer, tag=30):
     admin_address: str = ""  # Where the admin port listens, or empty if it is off.
     # The members that are down because they are converting their stores, with the percent done.
     converting: dict[str, int] = {}
-    # In a cluster that has run 0.8.0: what would not work after a return to that release.
+    # What would not work after a rollback to the previous release.
     rollback_limits: list[str] = []

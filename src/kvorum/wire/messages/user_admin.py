@@ -46,6 +46,4 @@ class UserAnswer(ClientAnswer, tag=132):
     # ``is_everything`` is set, and is empty without TLS.
     secret_id: str = ""
     is_unconfirmed: bool = False  # In a list: the node has a new disk, and may lack users.
-    # Whether all members can check keys that have a salt. It is sent only if ``is_everything`` is
-    # set.
-    supports_salts: bool = False
+    supports_salts: bool = False  # Always set with ``is_everything``.

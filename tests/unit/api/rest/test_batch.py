@@ -95,19 +95,12 @@ def test_batch_put_with_replace_overwrites_existing_value(client: Client) -> Non
 
 
 @pytest.mark.parametrize(
-    ("is_upgraded", "options", "status"),
-    [
-        (True, {}, 200),
-        (True, {"replace": False}, 300),
-        (False, {}, 300),
-        (False, {"replace": True}, 200),
-    ],
+    ("options", "status"), [({}, 200), ({"replace": False}, 300), ({"replace": True}, 200)]
 )
 @pytest.mark.parametrize("is_batch", [False, True])
-def test_put_replaces_by_default_once_all_nodes_are_upgraded(
-    client: Client, is_batch: bool, is_upgraded: bool, options: dict[str, bool], status: int
+def test_put_replaces_by_default(
+    client: Client, is_batch: bool, options: dict[str, bool], status: int
 ) -> None:
-    client.http.one.node.is_upgraded = is_upgraded
     query = "".join(f"&{name}={json.dumps(given)}" for name, given in options.items())
     for value in ("book", "pen"):
         if is_batch:

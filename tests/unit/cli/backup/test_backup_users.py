@@ -141,18 +141,6 @@ def test_keep_keys_joins_a_key_without_a_salt_to_that_of_the_same_user(new_clust
         assert accepts(cluster, ("shop.1", key_of(SECRET, "shop", 1)))
 
 
-@pytest.mark.parametrize("options", [(), ("--keep-keys",)], ids=["new keys", "kept keys"])
-def test_restore_during_an_upgrade_stores_no_salt(first, keys, new_cluster, options):
-    with new_cluster() as cluster:
-        for node in running_nodes(cluster):
-            node.is_upgraded = False
-        result = kvorum("restore", str(first), "--only-users", *options)
-        assert (result.code, "cannot be kept" in result.err) == (0, bool(options))
-        assert [user.name for user in cluster.client().users()] == ["rotated-later", "shop"]
-        assert not any(node.tables.users.salted for node in running_nodes(cluster))
-        assert valid(cluster, keys) == []
-
-
 @pytest.mark.parametrize(
     ("secret", "warning"), [(b"other", "different cluster.pem"), (b"", "without TLS")]
 )

@@ -46,7 +46,7 @@ def test_status_lists_versions_per_node_only_when_they_differ() -> None:
 @pytest.mark.parametrize(
     ("records", "text"),
     [(None, "unknown"), (0, "all tables are empty"), (3, "default (about 3, 30 B)")],
-    ids=["an older node", "empty", "some"],
+    ids=["unknown", "empty", "some"],
 )
 def test_unknown_record_count_is_not_shown_as_empty(records: int | None, text: str) -> None:
     size = None if records is None else 10 * records

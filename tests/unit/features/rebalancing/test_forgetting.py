@@ -167,14 +167,6 @@ def test_node_without_a_handshake_prevents_forgetting(monkeypatch: pytest.Monkey
     assert_mentions(advice(stage), "not connected: c")
 
 
-def test_node_of_the_last_release_prevents_forgetting(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = started()
-    features = stage.world.process(1).node.peer_features
-    monkeypatch.setattr(features, "is_outdated", lambda member: member == 3)
-    stage.play("kill d", "pass 25s")
-    assert_mentions(advice(stage), "not upgraded: c")
-
-
 def test_member_of_another_region_is_forgotten_but_an_unreachable_region_is_not() -> None:
     stage = started("a b c d e f g h forget=5 regions=eu,us")
     stage.play(*(f"cut {name} a c e g" for name in "bdfh"), "kill h", "pass 30s")

@@ -68,7 +68,7 @@ def test_delete_is_refused_without_writing_if_its_preliminary_read_fails() -> No
     assert harness.env.counters.puts_refused == 1
 
 
-@pytest.mark.parametrize("peer_has", ["equal record", "equal record, on 0.8.0", "sibling"])
+@pytest.mark.parametrize("peer_has", ["equal record", "sibling"])
 def test_overwrite_of_a_large_value_sends_a_digest_and_replaces_what_the_peer_has(
     peer_has: str,
 ) -> None:

@@ -1,4 +1,4 @@
-"""A node knows whether all members are upgraded from 0.8.0, and then raises the durability."""
+"""A node knows whether all members are upgraded, and raises the durability of old tables."""
 
 from contextlib import closing
 
@@ -13,7 +13,13 @@ from kvorum.errors import BadRequest
 from kvorum.model.cluster.topology import VOLATILE
 from kvorum.model.keyspace import KEY_REVISION
 from kvorum.model.quorum import Durability
-from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings, merged
+from kvorum.model.tables import (
+    DEFAULT_TABLE_ID,
+    UPGRADE_PENDING,
+    TableSettings,
+    extra_option,
+    merged,
+)
 from kvorum.testing import Cluster
 from kvorum.wire.capabilities import REVISION
 from kvorum.wire.messages import (
@@ -27,6 +33,7 @@ from kvorum.wire.messages import (
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
+PREVIOUS_REVISION = REVISION - 1
 OLD_CARTS = TableSettings("carts", b"table id", 2, 2, durability=Durability.ONE, version=(5, 2))
 
 
@@ -68,11 +75,34 @@ def test_upgrade_finishes_only_when_all_members_are_connected_and_upgraded():
     one = upgraded_node()
     assert not one.node.is_upgraded
     assert not meet(one, 2).node.is_upgraded
-    assert not meet(one, 3, revision=0).node.is_upgraded
+    assert not meet(one, 3, revision=PREVIOUS_REVISION).node.is_upgraded
     assert not meet(one.restart(), 2).node.is_upgraded
     assert durabilities(one) == {"carts": "one", "default": "one"}
     assert meet(one, 3).node.is_upgraded
     assert durabilities(one) == {"carts": "quorum", "default": "quorum"}
+
+
+def test_upgrade_from_0_9_0_changes_nothing_that_its_nodes_read_or_show():
+    """Its nodes would show any value of an option, and obey ``upgrade_pending``."""
+    one = OneNode()
+    one.store.put(KEY_REVISION, b"\x01")
+    one = meet(meet(one.restart(), 2), 3, revision=1)
+    assert not one.node.is_upgraded
+    assert [option.value for option in default_of(one).extra] == [None]
+    one.create("early")
+    one.disconnect(3)
+    assert meet(one, 3).node.is_upgraded
+    assert extra_option(default_of(one), UPGRADE_PENDING) is None
+    assert durabilities(one) == {"default": "one", "early": "one"}
+    assert one.node.old_store_opened_at is None
+
+
+def test_finished_upgrade_of_old_data_stays_finished_for_nodes_of_0_9_0():
+    one = upgraded_node()
+    assert extra_option(default_of(one), UPGRADE_PENDING).value is True
+    meet(one, 2, 3).disconnect(3)
+    assert not meet(one, 3, revision=1).node.is_upgraded
+    assert extra_option(default_of(one), UPGRADE_PENDING).value is None
 
 
 def test_single_node_is_upgraded_before_its_first_request():
@@ -100,14 +130,14 @@ def test_node_learns_of_the_finished_upgrade_from_any_member():
 def test_rollback_of_a_member_begins_another_upgrade():
     one = meet(upgraded_node(), 2, 3)
     one.disconnect(3)
-    assert not meet(one, 3, revision=0).node.is_upgraded
+    assert not meet(one, 3, revision=PREVIOUS_REVISION).node.is_upgraded
     one.disconnect(3)
     assert not meet(one.restart(), 2).node.is_upgraded
     assert meet(one, 3).node.is_upgraded
 
 
 def test_node_with_a_new_disk_notices_an_upgrade_in_progress():
-    assert not meet(OneNode(), 2, revision=0).node.is_upgraded
+    assert not meet(OneNode(), 2, revision=PREVIOUS_REVISION).node.is_upgraded
     one = OneNode()
     one.node.tables.learn([default_of(upgraded_node(me=2))])
     assert not one.node.is_upgraded
@@ -136,7 +166,7 @@ def test_durability_that_a_client_has_chosen_stays():
     one.create("fresh")
     one.question(TableSet(3, "default", durability="one"))
     one.create("inherited")
-    meet(one.restart(), 2, revision=0).disconnect(2)
+    meet(one.restart(), 2, revision=PREVIOUS_REVISION).disconnect(2)
     assert meet(one, 2, 3).node.is_upgraded
     chosen = dict.fromkeys(["carts", "chosen", "default", "inherited"], "one")
     assert durabilities(one) == chosen | {"fresh": "quorum"}
@@ -178,7 +208,7 @@ def test_state_of_the_upgrade_is_neither_shown_to_clients_nor_restored():
     one.question(OptionsRestore(2, "default", {}))
     assert not one.node.is_upgraded
     meet(one, 2, 3).question(OptionsRestore(3, "default", {"upgrade_pending": True}))
-    assert one.node.is_upgraded
+    assert extra_option(default_of(one), UPGRADE_PENDING).value is None
 
 
 @pytest.mark.parametrize(("engine", "expected"), [("lmdb", "quorum"), ("memory", "none")])

@@ -1,10 +1,8 @@
 """Tests the requests that add, change, list and remove users."""
 
 import pytest
-from msgspec.structs import replace
 
 from kvorum.model.rate_limits import REQUESTS
-from kvorum.model.tables import DEFAULT_TABLE_ID, UPGRADE_PENDING, ExtraOption
 from kvorum.model.users import OWNER, AccessLevel, AclRegister, key_of, salt_in
 from kvorum.protocol.connections import authorization
 from kvorum.protocol.connections.authorization import Access, Caller
@@ -115,26 +113,14 @@ def test_concurrent_key_changes_each_return_their_own_key_unless_it_was_revoked(
     }
 
 
-def test_keys_get_a_salt_only_after_the_upgrade_and_the_status_then_says_so() -> None:
+def test_key_without_a_salt_stays_valid_beside_a_new_key_that_has_one() -> None:
     harness = OneNode(count=1, n=1, durable=False)
     node = harness.node
-    default = node.registry.live(DEFAULT_TABLE_ID)
-    assert default is not None
-
-    def set_upgrade_pending(value: bool | None, round_number: int) -> None:
-        option = ExtraOption(UPGRADE_PENDING, value, (round_number, 0))
-        node.tables.adopt(replace(default, extra=(option,)))
-
-    set_upgrade_pending(True, 1)
-    old = response_to(harness, UserChange(1, "shop", "add"))
-    assert isinstance(old, UserAnswer)
-    assert (old.key, node.status(0).rollback_limits) == (key_of(b"secret", "shop", 1), [])
-    set_upgrade_pending(None, 2)
+    node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
     new = response_to(harness, UserChange(1, "shop", "key"))
     assert isinstance(new, UserAnswer)
-    assert len(node.status(0).rollback_limits) == 1
     access = Access(node, (b"secret",), is_required=True)
-    assert access.log_in("shop.1", old.key, "")
+    assert access.log_in("shop.1", key_of(b"secret", "shop", 1), "")
     assert access.log_in("shop.2", new.key, "")
     assert access.log_in("shop.2", key_of(b"secret", "shop", 2), "") is None
     assert new.key not in access.redacted(f"no table {new.key}")

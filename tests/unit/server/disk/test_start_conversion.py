@@ -306,8 +306,8 @@ def test_interrupted_copy_does_not_write_its_rows_again(data, monkeypatch):
     assert len(written) == len(set(written)) == len(RECORDS) - 1
 
 
-def test_interrupted_copy_does_not_look_resumable_to_an_earlier_release(data):
-    """`migrate-engine` of 0.8.0 would skip all ring rows, which sort before the copied rows."""
+def test_interrupted_copy_lacks_the_row_of_its_engine(data):
+    """So does one of 0.9.0, which the same code must therefore be able to finish."""
     write_old_store(data, TOPOLOGY, RECORDS, is_ring=True)
     interrupt_copy(data)
     with closing(find_engine("rocksdb")(str(data / "engine-rocksdb"))) as copy:

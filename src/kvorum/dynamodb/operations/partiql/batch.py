@@ -148,7 +148,7 @@ def _part_of(
         raise invalid(NO_CONDITION)
     if statement.kind != "SELECT":
         body = encode_request(item_request_of(entry, statement, table) | capacity)
-        # Compatibility with 0.8.0: it derives the put ids from the first translated request, and a
+        # Compatibility with 0.9.0: it derives the put ids from the first translated request, and a
         # retry must get the same ids on a node of either release.
         call.body = body
         return Part(partial(run_translated, WRITES[statement.kind]), body, call.next_put_id())

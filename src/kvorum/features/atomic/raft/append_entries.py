@@ -40,7 +40,7 @@ LOG_START: Final = 2
 # Request flag: checks of the leader's reads take the place of the first entry.
 HAS_CHECKS: Final = 8
 # Request flag, with LOG_START: the puts of some earlier entries can still be retried, so a receiver
-# that skips those entries must copy their ids (``saved_put_ids.py``). 0.8.0 ignores the flag.
+# that skips those entries must copy their ids (``saved_put_ids.py``).
 HAS_SAVED_IDS: Final = 16
 
 STALE_TERM: Final = 1  # Rejection: the receiver is in a higher term than the sender.

@@ -60,13 +60,12 @@ def decode_pairs(encoded: bytes) -> PutIdPairs:
 class PutIdBatch:
     """The ids of one row, which expire together."""
 
-    __slots__ = ("encoded", "is_stored", "last_index", "noted_at")
+    __slots__ = ("encoded", "last_index", "noted_at")
 
-    def __init__(self, last_index: int, noted_at: int, encoded: bytes, is_stored: bool) -> None:
+    def __init__(self, last_index: int, noted_at: int, encoded: bytes) -> None:
         self.last_index = last_index  # The highest log index of its ids.
         self.noted_at = noted_at
         self.encoded = encoded
-        self.is_stored = is_stored
 
 
 class SavedPutIds:
@@ -74,7 +73,7 @@ class SavedPutIds:
 
     __slots__ = (
         "_clock", "_gap_noted_at", "_partition", "_store", "batches", "gap_index",
-        "index_by_id", "is_awaited", "may_store",
+        "index_by_id", "is_awaited",
     )  # fmt: skip
 
     def __init__(self, store: Store, partition: int, clock: Callable[[], int]) -> None:
@@ -88,8 +87,6 @@ class SavedPutIds:
         self._gap_noted_at = 0
         # Whether the leader has yet to be asked for those ids. It may lack some of them too.
         self.is_awaited = False
-        # Compatibility with 0.8.0: rows are stored only once all nodes are upgraded.
-        self.may_store: Callable[[], bool] | None = None
 
     def load(self, rows: Rows) -> None:
         """Take over the log's result of ``read_rows``."""
@@ -100,7 +97,7 @@ class SavedPutIds:
                 self._note_gap(u64(value, 1))
             else:
                 self.index_by_id.update(decode_pairs(value[1:]))
-                self.batches.append(PutIdBatch(index, self._clock(), value[1:], True))
+                self.batches.append(PutIdBatch(index, self._clock(), value[1:]))
 
     @property
     def is_in_use(self) -> bool:
@@ -116,15 +113,11 @@ class SavedPutIds:
             part = new[start : start + PUT_IDS_PER_ROW.value]
             encoded = b"".join([put_id + index.to_bytes(8, "little") for put_id, index in part])
             last_index = max([index for _, index in part])
-            is_stored = self._write_row(last_index, encoded)
-            self.batches.append(PutIdBatch(last_index, self._clock(), encoded, is_stored))
+            self._write_row(last_index, encoded)
+            self.batches.append(PutIdBatch(last_index, self._clock(), encoded))
 
-    def _write_row(self, index: int, content: bytes) -> bool:
-        """Store a row, or return False if no rows may be stored yet."""
-        if self.may_store is not None and not self.may_store():
-            return False
+    def _write_row(self, index: int, content: bytes) -> None:
         self._store.put(row_key(self._partition, index), FORMAT + content)
-        return True
 
     def batch_after(self, index: int) -> PutIdBatch | None:
         """Return the batch with the lowest ``last_index`` above an index, if any."""
@@ -154,8 +147,7 @@ class SavedPutIds:
             batch = self.batches.popleft()
             for put_id, _ in decode_pairs(batch.encoded):
                 self.index_by_id.pop(put_id, 0)
-            if batch.is_stored:
-                self._store.delete(row_key(self._partition, batch.last_index))
+            self._store.delete(row_key(self._partition, batch.last_index))
 
     @property
     def oldest_time(self) -> int:
