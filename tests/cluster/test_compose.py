@@ -16,7 +16,7 @@ from uuid import uuid4
 import pytest
 import yaml
 
-from tests.compatibility.release_order import COMMITS
+from tests.compatibility.release_order import COMMITS, PREVIOUS
 from tests.support.processes.container import texts_of
 from tests.support.processes.host_network import HostNetwork, stop_all
 from tests.support.requirements import requires
@@ -169,14 +169,20 @@ def test_compose_file_requires_credentials_that_survive_restarts(
 @requires("namespaces")
 @requires("history")
 @pytest.mark.parametrize(
-    ("old_file", "new_file"),
-    [("tls.yaml", ""), ("", "insecure.yaml"), ("", "")],
-    ids=["secure", "open", "secured"],
+    ("release", "old_file", "new_file"),
+    [
+        pytest.param(PREVIOUS.name, "", "", id="secure"),
+        pytest.param(PREVIOUS.name, "insecure.yaml", "insecure.yaml", id="open"),
+        # Before 0.9.0, a cluster had TLS only with tls.yaml.
+        pytest.param("0.8.0", "tls.yaml", "", id="0.8.0-secure"),
+        pytest.param("0.8.0", "", "insecure.yaml", id="0.8.0-open"),
+        pytest.param("0.8.0", "", "", id="0.8.0-secured"),
+    ],
 )
-def test_installation_of_the_last_release_keeps_its_data_and_keys(
-    project: Project, tmp_path: Path, old_file: str, new_file: str
+def test_installation_of_an_earlier_release_keeps_its_data_and_keys(
+    project: Project, tmp_path: Path, release: str, old_file: str, new_file: str
 ) -> None:
-    archive = ["git", "-C", DEPLOY.parent, "archive", COMMITS["0.8.0"], "src", "deploy"]
+    archive = ["git", "-C", DEPLOY.parent, "archive", COMMITS[release], "src", "deploy"]
     files = subprocess.run(archive, capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", tmp_path], input=files, check=True)
     project.use_release(tmp_path)
@@ -186,7 +192,8 @@ def test_installation_of_the_last_release_keeps_its_data_and_keys(
     is_healthy = "kvorum status --check --wait 10min --nodes first:7401"
     assert project.execute("first", f"{is_healthy} && kvorum put alice book --nodes first:7401")
     url = "first:7401"
-    if old_file:
+    had_tls = bool(project.services["first"].get("environment", {}).get("KVORUM_SECURE"))
+    if had_tls:
         add_user = f"kvorum user add shop --write default --nodes {url} > {tmp_path}/user"
         assert project.execute("first", add_user)
         [url] = re.findall(r"kvorum://\S+", (tmp_path / "user").read_text())
@@ -199,7 +206,7 @@ def test_installation_of_the_last_release_keeps_its_data_and_keys(
     read = "kvorum get alice --r=3 --nodes first:7401 | grep book"
     assert project.execute("first", f"{is_healthy} && {read}")
     is_served = project.network.succeeds("kvorum", "get", "alice", KVORUM_NODES=url)
-    assert is_served == bool(old_file or new_file)
+    assert is_served == (had_tls or new_file == "insecure.yaml")
 
 
 SCAN = """
