@@ -17,7 +17,6 @@ NOT_FOLLOWED = {
     "kubernetes.md: Grow the volumes": "tests/kubernetes runs its commands.",
     "kubernetes.md: Replace a lost zone": "tests/kubernetes runs its commands.",
     "kubernetes.md: Restore a backup": "tests/kubernetes runs its commands.",
-    "kubernetes.md: Replace the manifests of 0.8.0": "tests/kubernetes runs its commands.",
     "kubernetes.md: Turn on TLS": "It has no commands. tests/kubernetes changes tls.mode.",
     "cluster.md: Autoscaling": "The tests have no cloud provider.",
     "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",

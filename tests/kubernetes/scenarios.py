@@ -14,7 +14,7 @@ from threading import Event
 import pytest
 
 import kvorum
-from tests.compatibility.release_order import COMMITS
+from tests.compatibility.release_order import COMMITS, PREVIOUS
 from tests.support.kubernetes import api
 from tests.support.kubernetes.application import Application
 from tests.support.kubernetes.installation import SHARED_CORES, Installation
@@ -163,19 +163,10 @@ def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -
         cluster.wait_for("new rights", lambda: all("app*" not in u.rights for u in client.users()))
 
 
-def test_running_release_of_chart_0_8_0_is_upgraded(cluster: Installation) -> None:
-    """The volumes move to RocksDB, except for one whose node sees too little room."""
-
-    def engines() -> list[str]:
-        claims = api.call(f"{cluster.path}/persistentvolumeclaims")["items"]
-        return [claim["metadata"]["annotations"]["kvorum/engine"] for claim in claims]
-
-    cluster.install(*SHARED_CORES, chart=cluster.chart_of(COMMITS["0.8.0"]))
+def test_previous_release_is_upgraded_without_failed_requests(cluster: Installation) -> None:
+    cluster.install(*SHARED_CORES, chart=cluster.chart_of(COMMITS[PREVIOUS.name]))
     cluster.wait_until_settled(3)
     secret, pods = api.secret(cluster.namespace, "kvorum-cluster"), cluster.pod_ids()
-    small = claimed_folder(cluster.namespace, "data-kvorum-1") / "node" / "engine-rocksdb"
-    small.mkdir()
-    cluster.run("mount", "-n", "-t", "tmpfs", "-o", "size=512k,mode=777", "tmpfs", str(small))
     with Application(cluster, pause_seconds=2) as application:
         follow_manual(cluster, "Upgrade and drain")
         cluster.wait_until_settled(3)
@@ -183,6 +174,22 @@ def test_running_release_of_chart_0_8_0_is_upgraded(cluster: Installation) -> No
     assert pods.isdisjoint(cluster.pod_ids())
     assert api.secret(cluster.namespace, "kvorum-cluster") == secret
     assert not cluster.events("ScaledBack")
+
+
+def test_lmdb_volumes_of_chart_0_8_0_are_converted(cluster: Installation) -> None:
+    """The volumes move to RocksDB, except for one whose node sees too little room."""
+
+    def engines() -> list[str]:
+        claims = api.call(f"{cluster.path}/persistentvolumeclaims")["items"]
+        return [claim["metadata"]["annotations"]["kvorum/engine"] for claim in claims]
+
+    cluster.install(*SHARED_CORES, chart=cluster.chart_of(COMMITS["0.8.0"]))
+    cluster.wait_for("pods", lambda: cluster.stateful_set()["status"].get("readyReplicas") == 3)
+    small = claimed_folder(cluster.namespace, "data-kvorum-1") / "node" / "engine-rocksdb"
+    small.mkdir()
+    cluster.run("mount", "-n", "-t", "tmpfs", "-o", "size=512k,mode=777", "tmpfs", str(small))
+    follow_manual(cluster, "Upgrade with all pods stopped")
+    cluster.wait_until_settled(3)
     cluster.wait_for("recorded engines", lambda: engines() == ["rocksdb", "lmdb", "rocksdb"])
     with cluster.connect() as client:
         assert "free bytes" in client.status("kvorum-1").conversion_obstacle

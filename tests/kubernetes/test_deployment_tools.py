@@ -106,7 +106,7 @@ def test_upgrade_from_chart_0_2_0_is_refused_and_deletes_no_pod(
 
 
 @pytest.mark.parametrize(
-    ("release", "cause"), [("0.2.0", "chart 0.2.0"), ("0.7.0", "before 0.8.0")], ids=["2", "7"]
+    ("release", "cause"), [("0.2.0", "chart 0.2.0"), ("0.8.0", "before 0.9.0")], ids=["2", "8"]
 )
 def test_old_release_is_upgraded_only_with_all_pods_stopped(
     cluster: Installation, release: str, cause: str

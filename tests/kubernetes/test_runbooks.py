@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import kvorum
-from tests.compatibility.release_order import COMMITS
+from tests.compatibility.release_order import COMMITS, PREVIOUS
 from tests.support.kubernetes import api
 from tests.support.kubernetes.installation import SHARED_CORES, Installation
 from tests.support.kubernetes.sandbox import claimed_folder
@@ -83,7 +83,7 @@ def test_backup_is_restored_into_a_new_release(cluster: Installation) -> None:
 def test_user_who_leaves_the_values_loses_access_and_returns_with_a_new_key(
     cluster: Installation,
 ) -> None:
-    """The user is removed by the upgrade from 0.8.0, whose other keys stay valid."""
+    """The user is removed by the upgrade from the previous release, whose other keys stay valid."""
 
     def is_accepted(url: str) -> bool:
         with suppress(kvorum.NotAllowed), kvorum.connect(url, timeout_seconds=60) as client:
@@ -91,7 +91,8 @@ def test_user_who_leaves_the_values_loses_access_and_returns_with_a_new_key(
         return False
 
     values = ",".join(["image.repository=kvorum,partitions=16,replicas=1", *SHARED_CORES])
-    cluster.install(values, "users.jobs.read={default}", chart=cluster.chart_of(COMMITS["0.8.0"]))
+    old = cluster.chart_of(COMMITS[PREVIOUS.name])
+    cluster.install(values, "users.jobs.read={default}", chart=old)
     cluster.wait_until_settled(1)
     app, first = cluster.credentials(), cluster.credentials("jobs")["url"]
     cluster.wait_for("first key", lambda: is_accepted(first))

@@ -11,8 +11,8 @@ image:
 replicas: 3
 # A power of two, which applies only to a new cluster. Allow ten partitions for each future node.
 partitions: 1024
-# Empty, rocksdb, lmdb or sqlite. If it is empty, new volumes use RocksDB, and LMDB volumes from
-# chart 0.8.0 are converted if they have room. An upgrade cannot name another engine than theirs.
+# Empty, rocksdb, lmdb or sqlite. If it is empty, new volumes use RocksDB, and LMDB volumes from charts
+# before 0.9.0 are converted if they have room. An upgrade cannot name another engine than theirs.
 engine: ""
 
 storage: # The volume of each node.

@@ -52,13 +52,11 @@ def main() -> int:
 def _run_job(api: Api, values: argparse.Namespace) -> None:
     # Imported here because a node without TLS does not need the certificate library.
     from kvorum.kubernetes.bootstrap import bootstrap, check_settings, delete_earlier_jobs
-    from kvorum.kubernetes.declared_users import record_running_users
     from kvorum.kubernetes.upgrade_guards import check_upgrade
 
     delete_earlier_jobs(api, values.name, values.job)
     check_upgrade(api, values.name, values.engine, values.tls)
     check_settings(values.setting)
-    record_running_users(api, values.name)
     bootstrap(api, values.name, values.replicas, values.partitions, values.users)
     apply_replicas(
         api,

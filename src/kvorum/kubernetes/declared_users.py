@@ -4,7 +4,6 @@ The names of the declared users are recorded beside the marks of ``founding.py``
 in that record was created by an operator, and is never changed.
 """
 
-import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -12,9 +11,8 @@ from typing import Any, Final
 from kvorum.cli.cluster.user_commands import Rights
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, OutcomeUnknown
-from kvorum.kubernetes.api import MERGE, Api, annotations_of, version_of
+from kvorum.kubernetes.api import Api, annotations_of, version_of
 from kvorum.kubernetes.founding import marked_objects
-from kvorum.kubernetes.node_process import option_in
 
 # The options of ``kvorum user add`` for each user, such as ``{"shop": {"write": ["carts"]}}``.
 Users = Mapping[str, Mapping[str, Any]]
@@ -66,19 +64,3 @@ def _record(api: Api, name: str, users: Iterable[str]) -> None:
         if annotations_of(item).get(DECLARED_USERS) != text:
             changes = {"metadata": {"annotations": {DECLARED_USERS: text}}}
             api.update(path, version_of(item), changes)
-
-
-# Compatibility with 0.8.0: its pods keep no record, so a user whom the upgrade itself removes from
-# the values would stay.
-def record_running_users(api: Api, name: str) -> None:
-    """Record the users of the StatefulSet that is about to be upgraded, unless its pods have."""
-    stateful_set, lease = api.find(f"statefulsets/{name}"), api.find(f"leases/{name}")
-    if stateful_set is None or lease is None or DECLARED_USERS in annotations_of(lease):
-        return
-    containers = stateful_set["spec"]["template"]["spec"]["containers"]
-    words = [word for container in containers for word in container.get("command", [])]
-    text = " ".join(sorted(json.loads(option_in(words, "--users") or "{}")))
-    # The pods change the Lease at any time, so this request names no resource version.
-    api.request(
-        "PATCH", f"leases/{name}", {"metadata": {"annotations": {DECLARED_USERS: text}}}, MERGE
-    )

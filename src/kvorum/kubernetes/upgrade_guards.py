@@ -77,9 +77,9 @@ def _check_releases(api: Api, name: str, pods: Sequence[Object]) -> None:
     old = [pod["metadata"]["name"] for pod in compress(running, verdicts)]
     if old:
         raise SettingsInvalid(
-            f"a release before 0.8.0 runs in {', '.join(old)}, so upgraded pods could not join the "
-            "cluster. Upgrade 0.6.0 or 0.7.0 to the chart and image of 0.8.0 first, or stop the "
-            f"cluster for the upgrade. {STOP_ALL_PODS}"
+            f"a release before 0.9.0 runs in {', '.join(old)}, so upgraded pods could not join the "
+            "cluster. Upgrade to the chart and image of 0.9.0 first, or stop all pods for the "
+            f"upgrade. {STOP_ALL_PODS}"
         )
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.client.net.credentials import read_connection_config, read_users_key
 from kvorum.errors import OutcomeUnknown
-from kvorum.kubernetes.declared_users import apply_users, record_running_users
+from kvorum.kubernetes.declared_users import apply_users
 from kvorum.kubernetes.user_secrets import create_secrets, publish_keys
 from kvorum.server.tls.certificates import new_cluster
 from kvorum.testing import Cluster
@@ -67,18 +67,6 @@ def test_unconfirmed_removal_is_repeated_and_delays_no_other_change(cluster):
     manage_users(cluster)
     apply_users(api, "db", client, JOBS)
     assert api.get("leases/db")["metadata"]["annotations"] == {"kvorum/users": "jobs"}
-
-
-def test_upgrade_from_0_8_0_removes_a_user_that_only_the_old_pods_declare(cluster):
-    api, client = FakeApi(), cluster.client()
-    containers = [{"command": ["python", '--users={"app": {}, "jobs": {}, "never-added": {}}']}]
-    api.add("statefulsets/db", {"template": {"spec": {"containers": containers}}})
-    api.add("leases/db")
-    for name in ("app", "jobs", "operator"):
-        client.change_user(name, "add")
-    record_running_users(api, "db")
-    apply_users(api, "db", client, APP)
-    assert names(client) == ["app", "operator"]
 
 
 def test_secret_has_the_newest_key_and_is_emptied_for_a_new_cluster(cluster, file):

@@ -25,6 +25,7 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims, pods], verbs: [list]}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, patch]}
   - {apiGroups: [batch], resources: [jobs], verbs: [deletecollection]}
+  # Compatibility with 0.9.0: the Job patches the Lease if it runs the image of that release.
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, patch]}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]

@@ -16,7 +16,6 @@ metadata:
   annotations: # The first pod and the next upgrade read these.
     kvorum/replicas: {{ quote .Values.replicas }}
     kvorum/engine: {{ quote .Values.engine }}
-    kvorum/tls: {{ .Values.tls.mode }}
     kvorum/initial-replicas: {{ include "kvorum.initialReplicas" . | quote }}
 spec:
   serviceName: {{ $name }}
