@@ -90,8 +90,7 @@ class Unlock(msgspec.Struct, array_like=True):
 
     decision: bytes
     is_committed: bool
-    # The generation in which the sender has read the decision.
-    # Compatibility with 0.9.0: in a cluster with one region, it sends only the first two fields.
+    # The generation in which the sender has read the decision. None in a cluster with one region.
     generation: int | None = None
     cut: int = 0  # If it is not 0, the old item stays as an undo value of this cut.
     removable: int = 0  # Earlier undo values up to this cut are no longer needed.

@@ -10,7 +10,12 @@ from kvorum.dynamodb.operations.cut_feature import TransactionCuts
 from kvorum.dynamodb.operations.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.dynamodb.operations.node_call import NodeRequest
 from kvorum.dynamodb.operations.runtime import Steps
-from kvorum.dynamodb.operations.store.cuts import effective_decision, generation_now, resolve_undo
+from kvorum.dynamodb.operations.store.cuts import (
+    effective_decision,
+    generation_now,
+    guard_of,
+    resolve_undo,
+)
 from kvorum.dynamodb.operations.store.index_maintenance import StorageKey
 from kvorum.model.dynamodb_locks import (
     ABORTED,
@@ -105,8 +110,9 @@ def unlock_request(
 
     ``state`` is the transaction's commit record.
     """
-    committed, cuts = is_committed(state), call.node.feature(TransactionCuts)
-    request = Unlock(
-        decision, committed, generation_now(call), cut_of(state), cuts.removable, cuts.skipped
-    )
+    committed, cut = is_committed(state), cut_of(state)
+    request = Unlock(decision, committed)
+    if cut or guard_of(call).needs_cuts:
+        cuts, generation = call.node.feature(TransactionCuts), generation_now(call)
+        request = Unlock(decision, committed, generation, cut, cuts.removable, cuts.skipped)
     return call.change_request(table, key, UNLOCK_ITEM, msgspec.msgpack.encode(request))
