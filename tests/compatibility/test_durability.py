@@ -54,8 +54,9 @@ def test_durability_is_raised_once_after_the_last_node(source_of, tmp_path):
             subprocess.run([sys.executable, "-c", CREATE_TABLES, a.address], check=True)
         assert (a.stop(), b.stop()) == (0, 0)
         a.start()
+        write_keys(a.address, 1, ["key"], "value")
         wait_for("one", "one", "none", members=[1])
-        b.start()
+        cluster.start_again("b")
         wait_for("quorum", "quorum", "none")
         with cluster.connect() as client:
             assert client.create_table("carts", durability="one").durability == "quorum"

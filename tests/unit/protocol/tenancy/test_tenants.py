@@ -70,7 +70,7 @@ def test_administrator_gets_in_even_if_nobody_has_more_than_one_connection():
 def test_command_gets_in_although_its_own_tenant_leaks(user):
     node = two_teams(clients_max=20)
     assert still_open([node.native(user) for _ in range(25)][:20]) == 20
-    assert isinstance(node.native(user, software="kvorum command").reply, Welcome)
+    assert isinstance(node.native(user, software="kvorum command", revision=1).reply, Welcome)
 
 
 def test_failed_login_evicts_nobody():
