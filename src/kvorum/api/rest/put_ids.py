@@ -74,7 +74,7 @@ class SentPut:
         self._in_doubt = open_ids is None  # Whether an earlier attempt may have been applied.
         self._table = b""
         # When the current attempt was sent, on the node's steady clock, and how much later it
-        # expires. Both are 0 for a put without a deadline.
+        # expires. Both are 0 until ``set_deadline``, which must precede each attempt.
         self._sent_at = self._start_within = 0
         self._began_at = 0  # When this request's first attempt was sent.
 
@@ -89,8 +89,6 @@ class SentPut:
 
     def may_send_again(self, node: Node, frame: bytes) -> bool:
         """Note a response, and return whether the put has only missed its attempt's deadline."""
-        if not self._start_within:
-            return False
         kind, now = frame[LENGTH_BYTES], node.handshakes.steady
         self._ids.note_duration(self._table, min(now - self._sent_at, self._start_within))
         if kind == UNKNOWN and self._table not in node.registry.plain:
@@ -125,14 +123,13 @@ class SentPut:
     ) -> bytes:
         """Return the put as a native client would send it."""
         client, counter, _ = self.put_id
-        first_sent, lowest_open, lifetime = self._first_sent, self.lowest_open, 0
-        if self._start_within:
-            delay = self._sent_at - first_sent
-            allowed = self._start_within + len(value) * START_WITHIN_US_PER_BYTE
-            if self._open is None:
-                lowest_open, lifetime = delayed_by(delay), code_at_most(allowed)
-            else:
-                lifetime = code_at_most(delay + allowed)
+        first_sent, lowest_open = self._first_sent, self.lowest_open
+        delay = self._sent_at - first_sent
+        allowed = self._start_within + len(value) * START_WITHIN_US_PER_BYTE
+        if self._open is None:
+            lowest_open, lifetime = delayed_by(delay), code_at_most(allowed)
+        else:
+            lifetime = code_at_most(delay + allowed)
         return put_frame(
             number,
             flags | REPORT_READ,
