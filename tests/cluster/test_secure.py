@@ -26,7 +26,14 @@ from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
 from kvorum.client.user_types import UserChanged
 from kvorum.model.users import OWNER, key_of
-from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
+from kvorum.server.tls.certificates import (
+    ClusterFile,
+    issue,
+    new_cluster,
+    read_cluster_file,
+    read_trust,
+)
+from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.sessions import SessionTable
 from kvorum.sessions.tokens import SecretKeys
 from kvorum.wire.messages import ROLE_CONTROL, Reject, Welcome
@@ -261,8 +268,13 @@ def handshake_as(
         issued = issue(caller, name, [], now)
         (folder / "own.pem").write_bytes(issued.certificate + issued.key)
         context.load_cert_chain(folder / "own.pem")
+        context.set_alpn_protocols([PROOF_PROTOCOL])
     with RawClient(cluster.addresses[0]) as raw_client:
         raw_client.socket = context.wrap_socket(raw_client.socket)
+        if caller is not None:
+            certificate = ssl.PEM_cert_to_DER_cert(issued.certificate.decode())
+            raw_client.socket.sendall(read_trust(Path(cluster.secure))[0].prove(certificate))
+            raw_client.socket.recv(1 + PROOF_BYTES)  # The node's own proof.
         return raw_client.greet(member_hello(cluster.topology, 3, 1, ROLE_CONTROL))
 
 

@@ -62,7 +62,7 @@ def use_commands(shell: CommandLine, cluster: RunningCluster) -> None:
     use_encrypted_backup(shell, ask)
     use_listing_and_undo_options(shell, nodes, ask)
     use_top_and_backup_history(shell, ask)
-    use_proof_and_space_options(shell)
+    use_space_option(shell)
     use_escapes_and_strict_mode(shell, ask)
     use_machine_options(shell, ask)
     use_lifetimes_and_mysql_escapes(shell, ask)
@@ -519,15 +519,9 @@ def use_top_and_backup_history(shell: CommandLine, ask: Any) -> None:
         assert result.code == 0, (words, result)
 
 
-def use_proof_and_space_options(shell: CommandLine) -> None:
-    require_proof = ("secure", "require-proof", str(shell.folder / "cluster.pem"), "--json")
-    for words in (
-        (*require_proof, "--help"),
-        (*require_proof, "--off", "--help"),
-        ("simulate", "--space", "--help"),
-    ):
-        result = shell.run(*words)
-        assert result.code == 0, (words, result)
+def use_space_option(shell: CommandLine) -> None:
+    result = shell.run("simulate", "--space", "--help")
+    assert result.code == 0, result
 
 
 def use_escapes_and_strict_mode(shell: CommandLine, ask: Any) -> None:

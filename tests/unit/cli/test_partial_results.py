@@ -58,7 +58,7 @@ OTHERS = (
     "table create, table list, table show, table set, status, top, explain, trace get, trace put, "
     "watch, trigger, consumer list, dead-letters list, backup list, backup keygen, init, serve, "
     "compile, settings, secure init, secure node, secure balancer, secure ca, secure rotate, "
-    "secure require-proof, user add, user list, user set, user key, plan, region list, inspect, "
+    "user add, user list, user set, user key, plan, region list, inspect, "
     "aside list, clear-rollback, bench, bench-engine, simulate, evaluate"
 )
 

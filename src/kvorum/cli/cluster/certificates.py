@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -274,30 +273,6 @@ def rotate(
                 else "Without --keys, the nodes cannot tell which clients still need the old CA"
             )
         )
-
-
-def require_proof(
-    file: ClusterFile = CLUSTER_FILE,
-    off: Annotated[bool, "--off", "Make the proof optional again."] = False,
-) -> None:
-    """With an external CA, accept only nodes that prove that they have the cluster file.
-
-    Otherwise, any certificate from that CA with a node's name is enough. New files already require
-    the proof. Run this for a file that kvorum 0.2.0 has created.
-    """
-    with _explain_missing_package():
-        from kvorum.server.tls.certificates import encode_foreign_file, read_foreign_file
-
-    if (trust := read_foreign_file(Path(file))) is None:
-        raise SettingsInvalid(
-            f"{file} was not created by `kvorum secure init --ca`. A cluster with a CA of its own "
-            "does not need this command"
-        )
-    write_atomically(Path(file), encode_foreign_file(replace(trust, requires_proof=not off)))
-    out.json({"file": file, "required": not off})
-    out.line(
-        f"{file}: the proof is {'optional' if off else 'required'}. Copy this file to all nodes"
-    )
 
 
 def local_file(data: Path, wanted: bool) -> str:

@@ -239,7 +239,6 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "balancer": "kvorum.cli.cluster.certificates:balancer",
                 "ca": "kvorum.cli.cluster.certificates:ca",
                 "rotate": "kvorum.cli.cluster.certificates:rotate",
-                "require-proof": "kvorum.cli.cluster.certificates:require_proof",
             },
             "Manage TLS certificates and keys",
         ),

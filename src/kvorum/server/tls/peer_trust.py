@@ -4,8 +4,8 @@ A company's CA also signs the certificates of other clusters, whose nodes can ha
 A node therefore proves that it has the secret of ``cluster.pem``. Its proof is an HMAC of its own
 certificate, which is useless to anybody who lacks the certificate's private key.
 
-If the TLS handshake has selected the ALPN protocol below, each side begins its stream with one byte
-for the number of proofs, and a proof for each of its secrets. During a rotation, there are two.
+The TLS handshake must select the ALPN protocol below. Each side then begins its stream with one
+byte for the number of proofs, and a proof for each of its secrets. A rotation has two secrets.
 """
 
 import hmac
@@ -31,6 +31,7 @@ class PeerTrust:
 
     authorities: tuple[bytes, ...]  # The trusted CA certificates, in DER format.
     secrets: tuple[bytes, ...] = field(repr=False)  # The current secret comes first.
+    # Compatibility with 0.9.0: without this flag in the file, it admits peers that send no proof.
     requires_proof: bool
 
     @property
@@ -50,8 +51,7 @@ class PeerTrust:
     def refusal(self, certificate: bytes, proofs: list[bytes] | None) -> str:
         """Return why a peer is refused, or "". ``proofs`` is None if the peer cannot send any."""
         if proofs is None:
-            # Compatibility with data of 0.2.0: its cluster files do not require a proof.
-            return NO_PROOF if self.requires_proof else ""
+            return NO_PROOF
         expected = self._proofs_for(certificate)
         is_proven = any(hmac.compare_digest(own, proof) for own in expected for proof in proofs)
         return "" if is_proven else WRONG_PROOF

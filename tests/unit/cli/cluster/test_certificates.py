@@ -75,16 +75,15 @@ def test_file_for_an_external_ca_rotates_only_its_secret(tmp_path: Path, monkeyp
         return read_foreign_file(Path("cluster.pem"))
 
     kvorum("secure", "init", "company.pem")
-    assert file_after("init --ca company.pem").requires_proof
-    old = file_after("require-proof --off")
-    for refused in ("rotate", "rotate --finish", "require-proof company.pem"):
+    old = file_after("init --ca company.pem")
+    for refused in ("rotate", "rotate --finish"):
         assert file_after(refused, 2) == old
     both = file_after("rotate --keys")
     assert file_after("rotate --keys", 2) == both
     new = file_after("rotate --finish")
     assert both.secrets == new.secrets + old.secrets
     assert new.authorities == old.authorities
-    assert [each.requires_proof for each in (old, both, new)] == [False, False, True]
+    assert all(each.requires_proof for each in (old, both, new))
 
 
 def test_file_for_a_machine_is_valid_for_its_nodes_and_no_others(

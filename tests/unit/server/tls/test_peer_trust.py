@@ -68,13 +68,13 @@ def test_peers_must_share_a_secret(tmp_path: Path, first, second, are_peers) -> 
 
 
 @pytest.mark.parametrize("is_required", [False, True])
-def test_cluster_file_decides_about_a_peer_without_proof(
+def test_peer_without_proof_is_refused_whatever_the_cluster_file_says(
     tmp_path, monkeypatch, is_required
 ) -> None:
     a = node(tmp_path, "a", replace(OLD, requires_proof=is_required))
     monkeypatch.setattr(contexts, "PROOF_PROTOCOL", "none")
     b = node(tmp_path, "b", OLD)
-    assert Pair(a, b).exchange()[0] == Pair(b, a).exchange()[1] == (not is_required)
+    assert (Pair(a, b).exchange()[0], Pair(b, a).exchange()[1]) == (False, False)
 
 
 def test_proof_has_a_fixed_format_and_fits_only_its_certificate() -> None:
