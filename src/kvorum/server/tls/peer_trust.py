@@ -20,8 +20,8 @@ WRONG_PROOF: Final = (
     "give all nodes the current file"
 )
 NO_PROOF: Final = (
-    "the peer did not prove that it has cluster.pem, which kvorum 0.2.0 and earlier cannot do; "
-    "see docs/operate/upgrade.md"
+    "the peer did not prove that it has cluster.pem. If it is not a node, it must not present a "
+    "node's certificate. If it runs kvorum 0.2.0 or earlier, see docs/operate/upgrade.md"
 )
 
 
