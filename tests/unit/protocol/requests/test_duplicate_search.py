@@ -9,7 +9,16 @@ from kvorum.api.rest.put_ids import PutIdGenerator
 from kvorum.model.binary import u32
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.testing import Cluster
-from kvorum.wire.client_frames import CHANGE, DEFAULT, READ_FIRST, REQUEST_NUMBER_OFFSET, TOMBSTONE
+from kvorum.wire.client_frames import (
+    CHANGE,
+    DEFAULT,
+    READ_FIRST,
+    REPORT_READ,
+    REQUEST_NUMBER_OFFSET,
+    RESENT,
+    TOMBSTONE,
+    put_frame,
+)
 from kvorum.wire.framing import LENGTH_BYTES, PUT_OK, UNKNOWN
 from tests.support.fakes.recording import RecordingPort
 
@@ -29,7 +38,7 @@ class Write(RecordingPort):
 
     def send(self, frame):
         process, sent, submit = self._requests[u32(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET) - 1]
-        if sent.may_send_again(process.node, frame):
+        if self.has_deadline and sent.may_send_again(process.node, frame):
             self.cluster._world.schedule.after(2000, lambda: process.run_turn(submit))
         else:
             self.kinds.append(frame[LENGTH_BYTES])
@@ -39,12 +48,19 @@ class Write(RecordingPort):
         node = process.node
 
         sent = PutIdGenerator(bytes).send(self.put_id, node.env.wall, node.handshakes.steady)
+        clock_offset = node.handshakes.steady - node.env.wall
         number, table = len(self._requests) + 1, node.registry.by_name(self.table).id
 
         def submit():
+            put = (table, b"home", b"", b"", b"1", b"")
             if self.has_deadline:
                 sent.set_deadline(node, table)
-            frame = sent.frame(number, self.flags, table, b"home", b"", b"", b"1", b"", OPTIONS)
+                frame = sent.frame(number, self.flags, *put, OPTIONS)
+            else:  # As a native client may send it.
+                first_sent = max(self.put_id.first_sent + clock_offset, 0)
+                put_id, options = self.put_id[:2], vars(OPTIONS).values()
+                flags = self.flags | REPORT_READ
+                frame = put_frame(number, flags, *put, *put_id, first_sent, 0, *options, RESENT)
             node.on_client(self, frame[LENGTH_BYTES:])
 
         self._requests.append((process, sent, submit))
