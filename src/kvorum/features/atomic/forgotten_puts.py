@@ -43,7 +43,7 @@ def learn_put_ids(core: Core, log: RaftLog, entries: PageEntries) -> None:
 def _may_lack_ids(core: Core, log: RaftLog) -> bool:
     if log.saved_put_ids.gap_index:
         return True
-    # Compatibility with data of 0.8.0: it has saved no ids.
+    # Compatibility with data of 0.8.0: that release did not save the ids of compacted entries.
     opened_at = core.old_store_opened_at
     return opened_at is not None and core.env.now - opened_at < core.requests.put_ids.window_us
 

@@ -63,7 +63,7 @@ class Upgrade:
             has_data = store.start_count > 1 and not (shared.has_new_disk and shared.peer_ids)
             if revision or has_data:
                 self._store_option(ExtraOption(UPGRADE_ROUND, None, FIRST_VERSION))
-            # Compatibility with data of 0.8.0: it has no revision.
+            # Compatibility with data of 0.8.0: only stores of that age lack the revision.
             if has_data and not revision:
                 shared.old_store_opened_at = shared.env.now
                 self._store_option(ExtraOption(UPGRADE_PENDING, True, FIRST_VERSION))
