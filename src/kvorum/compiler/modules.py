@@ -85,6 +85,7 @@ INDEPENDENT: Final = (
     "importer/",
     "local/",
     "sessions/",
+    "simulator/",
     "status/",
     "testing/",
 )
