@@ -5,6 +5,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
+from kvorum.client.arguments import CURRENT_VALUES
 from kvorum.client.ops.requests import make_get, make_put
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads.dynamodb_sdk import Sdk
@@ -54,7 +55,11 @@ def native(cluster: MeteredCluster, table: str, is_put: bool) -> None:
 
     def start(number: int, then: Callable[[], None]) -> None:
         name = key(number % KEYS[table])
-        request = make_put(table, name, VALUE) if is_put else make_get(table, name, b"", None, None)
+        request = (
+            make_put(table, name, VALUE, CURRENT_VALUES)
+            if is_put
+            else make_get(table, name, b"", None, None)
+        )
 
         def check() -> None:
             assert request.error is None, request.error

@@ -1,7 +1,7 @@
 """The ordinary cluster in which the operations are measured.
 
 It has three nodes with the default settings and 1,024 partitions, and serves the DynamoDB API. Its
-data has been flushed to an engine whose reads are checked, as those of LMDB are.
+data has been flushed to an engine that has checksums, as the default engine has.
 """
 
 from collections.abc import Callable, Iterator

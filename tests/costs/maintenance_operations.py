@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from kvorum.base.config import NodeConfig
+from kvorum.client.arguments import CURRENT_VALUES
 from kvorum.client.ops.requests import Request, make_get, make_put
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND
@@ -63,11 +64,14 @@ class SteadyClients:
         tick = next(self._ticks)
         requests: list[Request[Any]] = [
             make_get("lww", key(tick), b"", None, None),
-            make_put("atomic", key(tick), VALUE),
+            make_put("atomic", key(tick), VALUE, CURRENT_VALUES),
         ]
         if tick % TICKS_PER_SECOND == 0:
             first = tick // TICKS_PER_SECOND * BATCH % KEYS["lww"]
-            requests += [make_put("lww", key(first + offset), VALUE) for offset in range(BATCH)]
+            requests += [
+                make_put("lww", key(first + offset), VALUE, CURRENT_VALUES)
+                for offset in range(BATCH)
+            ]
         for request in requests:
             self._io.ask(request, partial(self._check, request))
         self._cluster.schedule.after(SECOND // TICKS_PER_SECOND, self._tick)

@@ -4,6 +4,7 @@ from threading import Event
 from typing import Final
 from unittest import mock
 
+from kvorum.client.arguments import CURRENT_VALUES
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops.requests import make_put
 from kvorum.simulator.plans.plan import SECOND
@@ -40,12 +41,7 @@ def get_under_large_key(cluster: MeteredCluster, table: str) -> None:
         assert cluster.client.table(table).get(LARGE_KEY, sort_key=key(number)).value == VALUE
 
 
-@single.add("set, siblings", write())
-def replace_value(cluster: MeteredCluster) -> None:
-    for number in cluster.repeat(REQUESTS):
-        cluster.client.table("siblings").set(key(number), VALUE)
-
-
+@single.add("put, siblings", write(), table="siblings")
 @single.add("put, lww", write(), table="lww")
 @single.add("put, atomic", ATOMIC_WRITE, table="atomic")
 def put(cluster: MeteredCluster, table: str) -> None:
@@ -169,7 +165,7 @@ def deliver_events(cluster: MeteredCluster, resolution: str) -> None:
     def send() -> None:
         cluster.begin()
         sent_at.append(schedule.now)
-        writer.ask(make_put("jobs", key(len(sent_at)), VALUE), lambda: None)
+        writer.ask(make_put("jobs", key(len(sent_at)), VALUE, CURRENT_VALUES), lambda: None)
 
     def on_change(change: object) -> None:
         cluster.record_wait(sent_at[-1])

@@ -9,6 +9,7 @@ ms, so the traces are the same on every machine. The commands are:
                    [reads=sloppy]      Let fallback nodes count for gets.
                    [forget=20]         Replace dead nodes after 2 s, and forget them after 20 s.
                    [disks=9000000]     Give each disk this many bytes.
+                   [checksums=off]     Use an engine without checksums, which can hide rows.
                    [sync=500]          Let a sync take this many microseconds.
                    [away=c]            Do not start these nodes yet.
                    [regions=eu,us]     Put a in the first region, b in the second, and so on.
@@ -275,6 +276,7 @@ class Stage:
             partitions=8,
             disk_bytes=int(options.get("disks", "0")),
             volatile=(),
+            checksummed=options.get("checksums") != "off",
             tables=tables,
             config=config,
             freeze_bytes=1 << 20,
@@ -657,7 +659,7 @@ class Stage:
 
     def _do_hide(self, words: list[str], options: dict[str, str]) -> None:
         machine = self.world.machines[self._member(words[0])]
-        machine.engine.wrong_rows[machine.place_of(self._engine_key(words[1]))] = None
+        machine.engine.misdirect(machine.place_of(self._engine_key(words[1])), None)
         machine.has_damaged_files = True
 
     def _do_busy(self, words: list[str], options: dict[str, str]) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
-from kvorum.client.net.addresses import Address
+from kvorum.client.net.addresses import SIMULATED_DOMAIN, Address
 from kvorum.client.results import Found
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.ring import Ring
@@ -58,10 +58,7 @@ if TYPE_CHECKING:
 
 LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
 NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27, 8192)))
-# The IP address of each node name.
-HOSTS: Final = {
-    name: f"10.0.{number >> 8}.{number & 255}" for number, name in enumerate(NAMES, start=1)
-}
+HOSTS: Final = {name: name + SIMULATED_DOMAIN for name in NAMES}  # The host of each node name.
 NUMBERS: Final = {name: number for number, name in enumerate(NAMES, start=1)}
 PORT: Final = 7401
 # When nodes are started one after another, as an operator would start them, all of them start

@@ -2,11 +2,11 @@
 
 from random import Random
 
+from kvorum.client.arguments import PutOptions
 from kvorum.client.ops.requests import make_delete
 from kvorum.errors import OutcomeUnknown
 from kvorum.simulator.faults.region_faults import lose_region
 from kvorum.simulator.plans.plan import PlannedFault
-from kvorum.simulator.workloads.atomic_table import OPTIONS
 from kvorum.simulator.workloads.dynamodb_sdk import Sdk
 from kvorum.wire.client_frames import CHANGE
 from tests.support.scripts import Stage
@@ -28,7 +28,7 @@ def test_retry_of_a_replicated_addition_is_not_applied_again_after_a_failover():
     stage.play("cluster a b n=1 r=1 w=1 regions=eu,us atomic=seats", "pass 3s")
 
     def attempt(first=None):
-        add = make_delete("seats", "k", None, b"", OPTIONS[0])
+        add = make_delete("seats", "k", None, b"", PutOptions(retry=True))
         add.flags, add.value, add.target = add.flags | CHANGE, b"1  ", 2
         if first is not None:
             add.client_id, add.counter = first.client_id, first.counter

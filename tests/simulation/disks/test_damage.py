@@ -19,7 +19,6 @@ from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.requests.local_get import local_get
 from kvorum.simulator.runtime import machine as machines
-from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.status.node_states import faults_of
 from kvorum.status.restart_check import check_restart
 from kvorum.storage.wal_replay import segment_name, segment_number
@@ -96,7 +95,7 @@ class Damaged:
         if kind == "unreadable":
             machine.engine.unreadable.append((place, place + b"\0"))
         else:
-            machine.engine.wrong_rows[place] = self.old_rows[name][key] if kind == "old" else None
+            machine.engine.misdirect(place, self.old_rows[name][key] if kind == "old" else None)
 
     def refilled(self):
         self.cluster.sleep(5)
@@ -108,7 +107,7 @@ class Damaged:
 @pytest.fixture
 def lab(monkeypatch):
     monkeypatch.setattr(machines, "SUMMARY_LOSS_PERIOD", 1_000)
-    cluster = Cluster()
+    cluster = Cluster(engine="lmdb")  # Only an engine without checksums returns wrong rows.
     with cluster:
         yield Damaged(cluster)
 
@@ -723,8 +722,6 @@ def test_node_with_an_unreadable_hint_delivers_the_others_before_it_refills(monk
 
 
 def test_engine_with_checksums_is_not_sampled_and_proves_atomic_scans_by_hashing(monkeypatch):
-    capabilities = SimulatedEngine.capabilities._replace(checksummed=True)
-    monkeypatch.setattr(SimulatedEngine, "capabilities", capabilities)
     checks, of_chunk = [], CrossChecks.of_chunk
     monkeypatch.setattr(
         CrossChecks, "of_chunk", lambda *scan: checks.append(of_chunk(*scan)) or checks[-1]
@@ -736,6 +733,8 @@ def test_engine_with_checksums_is_not_sampled_and_proves_atomic_scans_by_hashing
         assert checks == [b""]
         assert not any(lab.node(name).store.buffer.notes_reads for name in lab.names)
         # A follower still confirms a result that does not match its Merkle leaf.
-        lab.damage(lab.leader, lab.key("accounts"), "old")
+        leader, key = lab.machine(lab.leader), lab.key("accounts")
+        leader.engine.wrong_rows[leader.place_of(key)] = lab.old_rows[lab.leader][key]
+        leader.has_damaged_files = True
         assert [record.value for record in lab.accounts.range("k")] == [b"1000"]
         assert any(checks)

@@ -36,7 +36,9 @@ def items_under_load(seed):
     """All updates go to the table without indexes, on which a stale read shows in the item."""
     plan = on_table(STREAMED, calm_plan(seed, ["update"] * 60, 4 * SECOND))
     limits = {"checked_rows_per_second": 0}
-    return replace(plan, faults=damage(seed), freeze_bytes=2_000, thresholds=limits)
+    return replace(
+        plan, faults=damage(seed), freeze_bytes=2_000, thresholds=limits, checksummed=False
+    )
 
 
 def index_with_tombstones(seed):
@@ -49,7 +51,7 @@ def index_with_tombstones(seed):
     limits = {"checked_rows_per_second": 0, "dead_range_records": 1}
     faults = (PlannedFault(3 * SECOND, "hidden_rows", 1 + seed % 3),)
     plan = replace(plan, keys=8, duration=4 * SECOND, work=tuple(work), faults=faults)
-    return replace(plan, freeze_bytes=2_000, thresholds=limits)
+    return replace(plan, freeze_bytes=2_000, thresholds=limits, checksummed=False)
 
 
 def records_before_tombstones(machine, keys, _):
@@ -60,7 +62,8 @@ def records_before_tombstones(machine, keys, _):
 
 
 def keys(seed):
-    return replace(draw_plan(25), seed=seed, faults=damage(seed), freeze_bytes=2_000, points=())
+    plan = replace(draw_plan(25), seed=seed, checksummed=False)
+    return replace(plan, faults=damage(seed), freeze_bytes=2_000, points=())
 
 
 def power_losses(seed):

@@ -31,7 +31,8 @@ def begin_refill(cluster):
     flush(cluster)
     machine = cluster._machine("a")
     key, process = first_record(machine), machine.process
-    machine.engine.wrong_rows[machine.place_of(key)], machine.has_damaged_files = None, True
+    machine.engine.misdirect(machine.place_of(key), None)
+    machine.has_damaged_files = True
     process.defer(lambda: process.node.scrub.verify(key, key + b"\0", None))
     for _ in range(2_000):
         if machine.disk.names_in(ASIDE_FOLDER):

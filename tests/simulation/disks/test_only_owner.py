@@ -11,7 +11,7 @@ from tests.support.mentions import assert_mentions
 
 @pytest.fixture
 def lab():
-    with Cluster(nodes=1) as cluster:
+    with Cluster(nodes=1, engine="lmdb") as cluster:
         lab = Damaged(cluster)
         lab.client.table("default").set("other", b"intact")
         lab.flush()

@@ -8,7 +8,7 @@ from kvorum.features.rebalancing import paxos
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.blocking_client import BlockingClient
-from kvorum.simulator.simulation import World
+from kvorum.simulator.simulation import HOSTS, PORT, World
 from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
@@ -28,7 +28,7 @@ def cluster():
 
 
 def join(client):
-    client.runtime.run(make_join_request("c", "10.0.0.3:7401", "", 1, 0))
+    client.runtime.run(make_join_request("c", f"{HOSTS['c']}:{PORT}", "", 1, 0))
 
 
 def leave(client):

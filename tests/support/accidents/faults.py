@@ -201,7 +201,7 @@ class Faults:
         elif kind.startswith("unreadable"):
             engine.unreadable.append((place, place + b"\0"))
         else:
-            engine.wrong_rows[place] = old[key] if kind == "old row" else None
+            engine.misdirect(place, old[key] if kind == "old row" else None)
         if kind == "lost vote":
             self.forgetful.add(machine.member)
             self._restart(machine, keeps_summary=True)

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from random import Random
 
+from kvorum.server.disk.engine_registry import DEFAULT
+
 ALL = "*"
 DAMAGE = ("corrupt value", "corrupt change", "hidden row", "old row", "unreadable row")
 LOST_STATE = ("lost log end", "lost vote")
@@ -13,6 +15,7 @@ MOVES = ("join", "leave", "replacement")
 ON_ALL_NODES = ("corrupt value", "hidden row", "restart", "upgrade", *BAD_DISKS)
 LOST_DISKS = ("new disk", "unusable files", "torn copy")
 REPAIRED = ("hidden row", "old row", "unreadable row", "unreadable change", "lost log end")
+WRONG_ROWS = ("hidden row", "old row", "lost vote")
 REPAIR_SHARE = 0.3
 FILE_OPERATIONS = 36  # More than one repair needs.
 
@@ -41,6 +44,11 @@ class AccidentPlan:
     stalls_refills: bool = (
         False  # Whether a node with new files must wait for the end of the checks.
     )
+
+    @property
+    def engine(self):
+        """The default engine, unless an accident needs an engine without checksums."""
+        return "lmdb" if any(one.kind in WRONG_ROWS for one in self.accidents) else DEFAULT
 
     def __str__(self):
         steps = [f"{one.kind} on {one.node} after {one.after_seconds} s" for one in self.accidents]

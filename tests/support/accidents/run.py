@@ -42,7 +42,7 @@ class Run:
     def __init__(self, plan):
         self.plan, self.failures = plan, []
         self.random = Random(f"{plan.seed}/run")
-        self.cluster = Cluster(nodes=plan.nodes, seed=plan.seed)
+        self.cluster = Cluster(nodes=plan.nodes, seed=plan.seed, engine=plan.engine)
         self.world = self.cluster._world
         if any(accident.kind == "replacement" for accident in plan.accidents):
             self.world.plan.config = NodeConfig(replace_after_s=2)

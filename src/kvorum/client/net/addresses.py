@@ -13,6 +13,9 @@ DEFAULT_PORT: Final = 7401
 DEFAULT_NODES: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 # Advice for a damaged connection URL or CA file.
 COPY_ADVICE: Final = "check that it was copied completely"
+# The end of every simulated node's host name. DNS cannot express a name with an empty label, so no
+# program can look it up, even with a search domain or a resolver that responds to all names.
+SIMULATED_DOMAIN: Final = ".simulated..invalid"
 
 
 class Address(NamedTuple):
@@ -41,6 +44,17 @@ def parse_addresses(given: str | list[str] | tuple[str, ...]) -> list[Address]:
     if not addresses:
         raise BadRequest("no node address was given")
     return list(addresses)
+
+
+def refuse_simulated(addresses: list[Address]) -> None:
+    """Raise ``BadRequest`` if a client with real sockets was given a simulated node's address."""
+    for address in addresses:
+        if address.host.endswith(SIMULATED_DOMAIN):
+            raise BadRequest(
+                f"{address} is the address of a simulated node, which a real client cannot reach. "
+                "Connect with kvorum.connect() in the process of the test, while the simulated "
+                "cluster runs, or start real nodes with kvorum.testing.Processes"
+            )
 
 
 def address_groups(addresses: list[Address]) -> list[list[Address]]:

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
-from kvorum.client.net.addresses import Address, address_groups
+from kvorum.client.net.addresses import Address, address_groups, refuse_simulated
 from kvorum.client.net.driver import FORKED, BlockingCall, Driver, interrupted
 from kvorum.client.net.sockets import Sockets, uses_greenlets
 from kvorum.client.ops import requests
@@ -74,6 +74,7 @@ class BlockingRuntime(Runtime):
 
     def connect_to(self, addresses: list[Address]) -> None:
         """Connect through one group of addresses. A simulated runtime overrides this."""
+        refuse_simulated(addresses)
         self._addresses = addresses
         self._is_closed = False
         # The driver for ordinary calls. A call that interrupts another call, for example from a

@@ -19,7 +19,7 @@ from typing import Any
 from kvorum.base.overrides import override
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net import watchers
-from kvorum.client.net.addresses import Address, address_groups
+from kvorum.client.net.addresses import Address, address_groups, refuse_simulated
 from kvorum.client.net.forks import release_after_fork
 from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops import requests
@@ -99,6 +99,7 @@ class EventLoopRuntime(AsyncRuntime):
 
     async def connect_to(self, addresses: list[Address]) -> None:
         """Connect through one group of addresses. A simulated runtime overrides this."""
+        refuse_simulated(addresses)
         self._addresses = addresses
         self._is_closed = False
         session = self._open_session()

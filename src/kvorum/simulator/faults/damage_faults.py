@@ -1,6 +1,7 @@
 """Damage to the files of one machine, which must be no worse than that machine being down.
 
-With the ``amount`` 1, a fault hits a stopped node, and otherwise a running one.
+With the ``amount`` 1, a fault hits a stopped node, and otherwise a running one. In an engine
+with checksums, hidden and outdated rows become read errors.
 """
 
 from collections.abc import Callable
@@ -45,7 +46,7 @@ def _damage(strike: Strike) -> Callable[[World, PlannedFault, Random], str]:
 def _choose_rows(machine: Machine, keys: list[bytes], random: Random) -> list[bytes]:
     """Choose a few records, Raft entries or rows of the node's state."""
     records = [key for key in keys if key.startswith(SPACE_RECORDS)]
-    if not CHECKED_ROWS_PER_SECOND.value:
+    if not (machine.world.plan.checksummed or CHECKED_ROWS_PER_SECOND.value):
         # Without read checks, as under heavy load, only atomic tables are protected at once.
         atomic = {
             table.id
@@ -65,7 +66,8 @@ def _choose_rows(machine: Machine, keys: list[bytes], random: Random) -> list[by
 def hidden_rows(machine: Machine, engine: SimulatedEngine, random: Random) -> str:
     """Make the engine deny that some rows exist, as after a flipped bit in its structure."""
     keys = _choose_rows(machine, sorted(machine.rows), random)
-    engine.wrong_rows.update(dict.fromkeys(map(machine.place_of, keys)))
+    for key in keys:
+        engine.misdirect(machine.place_of(key), None)
     return " ".join(key.hex() for key in keys)
 
 
@@ -75,7 +77,8 @@ def old_rows(machine: Machine, engine: SimulatedEngine, random: Random) -> str:
     replaced = {key_of_place(place): row for place, row in engine.replaced_rows.items()}
     keys = [key for key in sorted(replaced) if not key.startswith(SPACE_LOG)]
     keys = _choose_rows(machine, keys, random)
-    engine.wrong_rows.update({machine.place_of(key): replaced[key] for key in keys})
+    for key in keys:
+        engine.misdirect(machine.place_of(key), replaced[key])
     return " ".join(key.hex() for key in keys)
 
 

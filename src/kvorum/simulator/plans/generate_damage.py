@@ -42,11 +42,12 @@ def with_bad_disk(plan: Plan) -> Plan:
         )
         for kind in random.choices(DAMAGE, WEIGHTS, k=random.randint(1, 4))
     ]
+    # Damage that this limit leaves to the scrub may give wrong results in ordinary tables.
+    raised = {} if plan.checksummed else {CHECKED_LEAF_ROWS.name: UNLIMITED_LEAF_ROWS}
     return replace(
         plan,
         faults=tuple(sorted((*plan.faults, *damage), key=lambda fault: fault.at)),
         # Only rows that have been flushed can be damaged.
         freeze_bytes=min(plan.freeze_bytes, random.choice((2_000, 8_000))),
-        # Damage that this limit leaves to the scrub may give wrong results in ordinary tables.
-        thresholds=plan.thresholds | {CHECKED_LEAF_ROWS.name: UNLIMITED_LEAF_ROWS},
+        thresholds=plan.thresholds | raised,
     )

@@ -85,6 +85,8 @@ class Plan:
     partitions: int
     tables: tuple[TablePlan, ...]  # The first table is the default table.
     volatile: tuple[int, ...] = ()  # The members that keep their data only in memory.
+    # Whether the engines have checksums for their own structure, as the default engine has.
+    checksummed: bool = True
     config: NodeConfig = field(default_factory=NodeConfig)
     freeze_bytes: int = 1 << 20
     limit_bytes: int = 4 << 20
@@ -145,6 +147,8 @@ class Plan:
     # Whether clients connect only to the addresses that they were given, so that nodes must forward
     # requests.
     only_given: bool = False
+    # Whether clients pass no options, and a context only in an update, as most programs do.
+    default_calls: bool = False
     # Whether the operations in ``work`` are calls of the DynamoDB API (``workloads/dynamodb.py``).
     dynamodb: bool = False
     # Whether those calls are transfers across the loss of a region (``workloads/transfers.py``).
@@ -226,6 +230,8 @@ class Plan:
             f"clients, {self.keys} keys, {len(self.work)} operations; {tables}; faults: "
             f"{len(self.faults)} of {kinds or 'none'}"
             + (f"; points: {' '.join(self.points)}" if self.points else "")
+            + ("" if self.checksummed else "; engines without checksums")
+            + ("; default calls" if self.default_calls else "")
             + ("; clients use only given nodes" if self.only_given else "")
             + (f"; {self.users} users" if self.users else "")
             + ("; the DynamoDB API" if self.dynamodb else "")

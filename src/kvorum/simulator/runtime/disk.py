@@ -1,7 +1,8 @@
 """The disk of a simulated machine: in-memory files that lose unsynced data on power loss.
 
 After a power loss, a file has its synced bytes and an arbitrary prefix of the bytes appended since,
-possibly with zeros at the end or in the middle. The directory has its state at the last
+possibly with zeros at the end or in the middle. It can also have its new size without any of the
+new data, which then reads as zeros. The directory has its state at the last
 ``sync_folder``, plus an arbitrary prefix of the later changes. This is all that
 ``kvorum.storage.filesystem`` guarantees.
 
@@ -21,6 +22,9 @@ from kvorum.storage.filesystem import FileSystem, LogFile
 
 # The largest run of zeros that a power loss leaves in the middle of a file.
 LOST_BYTES_MAX: Final = 500
+# The shares of the files with unsynced bytes in which a power loss zeroes some or all of those.
+PARTLY_ZEROED_SHARE: Final = 0.3
+ZEROED_END_SHARE: Final = 0.15
 
 
 class _Content:
@@ -283,12 +287,16 @@ class Disk(FileSystem):
         for name in sorted(self._names):
             content = self._names[name]
             old = content.before
-            if old is not None and random.random() < 0.5:
-                content.bytes = bytearray(old)
-            elif old is None:
+            if old is not None:
+                chance = random.random()
+                if chance < 0.5:
+                    size = len(content.bytes) if garble and chance < ZEROED_END_SHARE else 0
+                    content.bytes = bytearray(old.ljust(size, b"\0"))
+            else:
                 size = random.randint(content.synced, len(content.bytes))
                 torn = bytes(content.bytes[:size])
-                if garble and size > content.synced and random.random() < 0.3:
+                chance = random.random() if garble and size > content.synced else 1.0
+                if chance < PARTLY_ZEROED_SHARE:
                     at = random.randrange(content.synced, size)
                     end = size
                     # The bytes after the lost range can survive, because a disk can write pages out
@@ -296,6 +304,8 @@ class Disk(FileSystem):
                     if content.synced and at % 2:
                         end = min(size, at + 1 + at % LOST_BYTES_MAX)
                     torn = torn[:at] + bytes(end - at) + torn[end:]
+                elif chance < PARTLY_ZEROED_SHARE + ZEROED_END_SHARE:
+                    torn = torn[: content.synced].ljust(len(content.bytes), b"\0")
                 content.bytes = bytearray(torn)
             content.synced = len(content.bytes)
             content.before = None

@@ -1,7 +1,7 @@
 """The storage engine of a simulated machine, and the ways in which it can fail or lie."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from kvorum.base.overrides import override
 from kvorum.model.keyspace import (
@@ -13,7 +13,7 @@ from kvorum.model.keyspace import (
 )
 from kvorum.protocol.replicas.record_summary import STALE_LEAVES
 from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, EngineStats, Ranges, Rows
-from kvorum.storage.engines.memory import DurableMemoryEngine
+from kvorum.storage.engines.memory import DURABLE, DurableMemoryEngine
 from kvorum.storage.stored_keys import engine_key_of
 
 if TYPE_CHECKING:
@@ -36,9 +36,14 @@ def key_of_place(place: bytes) -> bytes:
 class SimulatedEngine(DurableMemoryEngine):
     """An engine whose contents survive a crash, and that can be full, unavailable or damaged.
 
+    Like the default engine, it has checksums for its own structure. The other capabilities of that
+    engine concern threads and files, which only the driver of a real node uses.
+
     Its attributes have the keys that the layout has chosen (``storage/layout.py``), which this
     module calls *places*.
     """
+
+    capabilities: ClassVar = DURABLE._replace(checksummed=True)
 
     def __init__(self, machine: "Machine") -> None:
         super().__init__()
@@ -56,6 +61,16 @@ class SimulatedEngine(DurableMemoryEngine):
     @property
     def is_damaged(self) -> bool:
         return bool(self.wrong_rows or self.unreadable)
+
+    def misdirect(self, place: bytes, row: bytes | None) -> None:
+        """Damage the structure that leads to a row, so that it leads to ``row`` or to nothing.
+
+        An engine with checksums notices that, and fails the reads instead.
+        """
+        if self.capabilities.checksummed:
+            self.unreadable.append((place, place + b"\0"))
+        else:
+            self.wrong_rows[place] = row
 
     def has_damaged(self, lo: bytes, hi: bytes) -> bool:
         """Return whether a fault has ever struck a row whose engine key is in a range."""
@@ -156,3 +171,9 @@ class SimulatedEngine(DurableMemoryEngine):
             if disk.capacity
             else super().stats()
         )
+
+
+class EngineWithoutChecksums(SimulatedEngine):
+    """An engine such as LMDB or SQLite, in which damage can hide a row or bring an old one back."""
+
+    capabilities: ClassVar = DURABLE

@@ -19,7 +19,7 @@ from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
-from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place
+from kvorum.simulator.runtime.engine import EngineWithoutChecksums, SimulatedEngine, key_of_place
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.ledger import Cause, Loss
 from kvorum.simulator.runtime.process import Process
@@ -70,7 +70,7 @@ class Machine:
         self.volatile = volatile
         self.random = world.schedule.random_for(f"machine/{member}")
         self.disk = Disk(capacity=world.plan.disk_bytes)
-        self.engine: MemoryEngine = SimulatedEngine(self)
+        self.engine: MemoryEngine = self._new_engine()
         self.faults = SimulatedFaults(self)
         self.process: Process | None = None
         # Whether the next start is the member's first, in a cluster that is known to be new.
@@ -102,6 +102,9 @@ class Machine:
         self.forgot_changes_early = False
         self.has_damaged_files = False  # Whether a fault has damaged the current disk.
         self.repair = SimulatedRepair(self)
+
+    def _new_engine(self) -> SimulatedEngine:
+        return (SimulatedEngine if self.world.plan.checksummed else EngineWithoutChecksums)(self)
 
     def put_in_force(self, topology: Topology) -> None:
         """Record that the node has applied a topology."""
@@ -333,7 +336,7 @@ class Machine:
         """Give the machine an empty engine, and tell the checkers that all its data is gone."""
         assert self.process is None
         self.has_damaged_files = False
-        self.engine = SimulatedEngine(self)
+        self.engine = self._new_engine()
         self.note_loss(cause)
 
     def snapshot(self, image: bool = False) -> Snapshot:
@@ -361,7 +364,7 @@ class Machine:
         self.has_damaged_files = snapshot.is_damaged
         self.repair.reset()
         self.disk.free_bytes = UNLIMITED_BYTES
-        self.engine = SimulatedEngine(self)
+        self.engine = self._new_engine()
         self.engine.commit([], [], sorted(snapshot.records.items()))
         # Peers learn of a node's writes only once in each probe interval.
         age_us = self.world.schedule.now - snapshot.taken_at

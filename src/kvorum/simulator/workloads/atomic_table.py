@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.client.arguments import PutOptions
+from kvorum.client.arguments import CURRENT_VALUES, PutOptions
 from kvorum.client.ops.requests import Put, Request, make_delete, make_get, make_put
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
 
 TABLE: Final = "seats"
 TABLE_ID: Final = b"seats\0\0\0"
-OPTIONS: Final = PutOptions(retry=True), PutOptions()  # Puts alternate between these options.
 # The number of attempts for a final read. It allows two attempts per node, because the first
 # attempt can time out while a connection to a remote region is being opened.
 READ_TRIES: Final = 16
@@ -161,6 +160,11 @@ class AtomicWorkload:
         else:
             self.put(client, key, self._value(client), known if kind == "swap" else None)
 
+    def _options(self) -> PutOptions:
+        """Return the options of the next write. Unusual calls alternate between two kinds."""
+        is_default = self._world.plan.default_calls or self._world.operations % 2
+        return PutOptions() if is_default else PutOptions(retry=True)
+
     def _value(self, client: "SimulatedClient") -> bytes:
         self._values += 1
         return f"{client.name}-{self._values}".encode()
@@ -185,18 +189,20 @@ class AtomicWorkload:
         If ``known`` is given, the write succeeds only if the key is still in that state.
         """
         context = None if known is None else known[0]
-        options = OPTIONS[self._world.operations % 2]
+        options = self._options()
         request: Put[Any]
         if value is None:
             request = make_delete(TABLE, key, context, b"", options)
         else:
-            request = make_put(TABLE, key, value, context, b"", options)
+            is_default = context is None and self._world.plan.default_calls
+            given = CURRENT_VALUES if is_default else context
+            request = make_put(TABLE, key, value, given, b"", options)
         request.target = target
         condition = None if known is None else (known[1],)
         self._ask(client, key, HistoryOperation(PUT, value=value, condition=condition), request)
 
     def add(self, client: "SimulatedClient", key: str, number: int, target: int = 0) -> None:
-        request = make_delete(TABLE, key, None, b"", OPTIONS[self._world.operations % 2])
+        request = make_delete(TABLE, key, None, b"", self._options())
         request.flags |= CHANGE
         request.value = b"%d  " % number
         request.target = target

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from kvorum.client.arguments import BYTES, PutOptions
+from kvorum.client.arguments import BYTES, CURRENT_VALUES, PutOptions
 from kvorum.client.async_feed import AsyncReader
 from kvorum.client.changes import Batch, Consumer
 from kvorum.client.ops.control_requests import make_set_table
@@ -193,7 +193,10 @@ class FeedsWorkload:
         if table == EXPIRING:
             key, ttl = b"k%d" % number, self._random.randrange(TTL_MAX_US // 2, TTL_MAX_US)
         value = f"{table}-{number}".encode().ljust(BUSY_VALUE_BYTES if table == BUSY else 0)
-        put = make_put(table, key, value, None, b"", PutOptions(retry=True, ttl=ttl))
+        if world.plan.default_calls:
+            put = make_put(table, key, value, CURRENT_VALUES, b"", PutOptions(ttl=ttl))
+        else:
+            put = make_put(table, key, value, None, b"", PutOptions(retry=True, ttl=ttl))
         self._checker.on_sent(table, value, ttl != 0)
 
         def on_done() -> None:

@@ -4,16 +4,17 @@ Each client follows the plan. It often starts several operations at once on a fe
 old contexts. The operations are gets, puts with the context of an earlier get or put, puts that
 replace the current value, read-modify-write updates, blind puts, and deletes with and without a
 context. Some override ``r``, ``w`` or the durability level, and some puts may be retried on other
-nodes. Every outcome is passed to the checkers.
+nodes. A plan with ``default_calls`` has only ``get``, ``put``, ``update`` and ``delete``, without
+options. Every outcome is passed to the checkers.
 """
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.client.arguments import BYTES, put_options
+from kvorum.client.arguments import BYTES, CURRENT_VALUES, put_options
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.control_requests import (
@@ -47,6 +48,10 @@ from kvorum.wire.messages.ranges import RangeAnswer
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
+
+# The operations that take the place of others in a plan with ``default_calls``. A "replace" is
+# ``table.put(key, value)``, and a "remove" is ``table.delete(key)``.
+DEFAULT_KINDS: Final = {"put": "replace", "blind": "replace", "delete": "remove", "reread": "get"}
 
 
 def key_name(number: int, keys: int) -> str:
@@ -134,7 +139,8 @@ class SimulatedClient(SimulatedIoAdapter):
             self.world.atomic.work(self, work)
             return
         key = key_name(work.key % plan.keys, plan.keys)
-        operation = WorkloadOperation(self, work.kind, table, key, work.dice)
+        kind = DEFAULT_KINDS.get(work.kind, work.kind) if plan.default_calls else work.kind
+        operation = WorkloadOperation(self, kind, table, key, work.dice)
         self.call_session(lambda session: self._do(operation))
 
     def _do(self, operation: WorkloadOperation) -> None:
@@ -149,7 +155,8 @@ class SimulatedClient(SimulatedIoAdapter):
         elif operation.kind in LISTING_KINDS:
             r = operation.random.choice((None, operation.random.randint(1, self.world.plan.n)))
             table, with_values = operation.table, operation.kind == "list"
-            listing = SimulatedListing(self, table, None if table.atomic else r, with_values)
+            is_default = table.atomic or self.world.plan.default_calls
+            listing = SimulatedListing(self, table, None if is_default else r, with_values)
             self.world.schedule.after(0, listing.advance)
         else:
             self._put(operation, self.contexts.get(operation.name), b"")
@@ -219,10 +226,14 @@ class SimulatedClient(SimulatedIoAdapter):
             context = None
         elif operation.kind == "put" and context is None:
             operation.kind = "replace"
+        elif operation.kind == "replace" and plan.default_calls:
+            context = None
         if not value:
             value = self._value(random)
         dice = random.random()
         retry = True if dice < 0.2 else False if dice < 0.4 else None
+        if plan.default_calls:
+            w, durability, retry = None, None, None
         self.write(operation, context, value, w, durability, retry)
 
     def write(
@@ -246,8 +257,9 @@ class SimulatedClient(SimulatedIoAdapter):
         if deletes:
             put = make_delete(table.name, key, context, sort_key, options)
         else:
+            given = CURRENT_VALUES if kind == "replace" and context is None else context
             flags = READ_FIRST if kind == "replace" else 0
-            put = make_put(table.name, key, value, context, sort_key, options, flags)
+            put = make_put(table.name, key, value, given, sort_key, options, flags)
         put.target = target
         level = Durability[durability.upper()] if durability else table.durability
         needed = min(w or table.w, self.world.plan.n)
