@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
-from kvorum.client.net.addresses import SIMULATED_DOMAIN, Address
+from kvorum.client.net.addresses import Address
 from kvorum.client.results import Found
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.ring import Ring
@@ -58,7 +58,9 @@ if TYPE_CHECKING:
 
 LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
 NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27, 8192)))
-HOSTS: Final = {name: name + SIMULATED_DOMAIN for name in NAMES}  # The host of each node name.
+# The host of each node name. DNS cannot express a name with an empty label, so no program can look
+# it up, even with a search domain or a resolver that responds to all names.
+HOSTS: Final = {name: f"{name}.simulated..invalid" for name in NAMES}
 NUMBERS: Final = {name: number for number, name in enumerate(NAMES, start=1)}
 PORT: Final = 7401
 # When nodes are started one after another, as an operator would start them, all of them start

@@ -13,8 +13,7 @@ DEFAULT_PORT: Final = 7401
 DEFAULT_NODES: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 # Advice for a damaged connection URL or CA file.
 COPY_ADVICE: Final = "check that it was copied completely"
-# The end of every simulated node's host name. DNS cannot express a name with an empty label, so no
-# program can look it up, even with a search domain or a resolver that responds to all names.
+# The end of every simulated node's host name (``simulator/simulation.py``).
 SIMULATED_DOMAIN: Final = ".simulated..invalid"
 
 
