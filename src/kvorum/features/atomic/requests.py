@@ -35,6 +35,7 @@ from kvorum.errors import (
     OVERLOADED,
     QUORUM_NOT_MET,
     TOO_MANY_IN_FLIGHT,
+    UNKNOWN_TABLE,
     WAITING_FOR_CLOCKS,
     WAITING_FOR_FLUSH,
     Conflict,
@@ -128,6 +129,7 @@ from kvorum.protocol.requests.validation import (
     bad_get,
     bad_put,
 )
+from kvorum.protocol.tables.table_service import no_table
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.client_frames import (
@@ -840,7 +842,7 @@ class AtomicRequests(TableKind):
         """Compute the change that a put makes, and append it to the log."""
         table = self._table(request.table_id)
         if table is None:
-            raise NotWritten(BAD_REQUEST, "the table has been dropped")
+            raise NotWritten(UNKNOWN_TABLE, no_table(request.table_id))
         if self._core.conditions.find(APPEND, request.partition) is not None:
             # Step down, so that another owner with free disk space and a reachable majority can
             # take over. This node starts no election until it has both again.
