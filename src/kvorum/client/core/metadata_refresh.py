@@ -39,6 +39,15 @@ REFRESH_INTERVAL_US: Final = 1_000_000
 _decode: Final = lru_cache(maxsize=1)(decode_topology)
 
 
+def _ignore_earlier_attempts(request: Request[Any]) -> None:
+    """Stop waiting for the attempts with an outdated table id, because they will be refused too."""
+    failures = request.own_failures()
+    for connection, number in failures.numbers.items():
+        if connection.in_flight.get(number) is request:
+            connection.in_flight[number] = None
+    failures.timed_out = []
+
+
 class TableNames:
     """A client's cache of table ids, and the requests that are waiting for a lookup."""
 
@@ -150,12 +159,13 @@ class TableNames:
         One retry is allowed. The node might not have learned of a new table yet, or the table might
         have been recreated with another id.
         """
-        if request.table_retried or request.in_doubt:
+        if request.table_retried or (request.in_doubt and request.is_write):
             return False
         request.table_retried = True
         if request.table and request.table != DEFAULT_TABLE:
             self.ids.pop(request.table, None)
             request.table_id = b""
+            _ignore_earlier_attempts(request)
             return True
         names_a_table = isinstance(request, ControlRequest) and isinstance(
             request.query, TableQuery | TableSet | TableDrop

@@ -14,6 +14,7 @@ from kvorum.client.ops.control_requests import (
     make_drop_table,
     make_status_request,
 )
+from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US
 from kvorum.errors import (
     OUT_OF_TIME,
     UNKNOWN_TABLE,
@@ -25,6 +26,7 @@ from kvorum.errors import (
 )
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import TableSettings
+from kvorum.protocol.tables.table_service import no_table
 from kvorum.wire.client_frames import unknown_frame
 from kvorum.wire.messages import ControlRefused, StatusQuery, TableAnswer, TableCreate, TableDrop
 from tests.support.fakes.scripted_session import (
@@ -293,6 +295,24 @@ def test_recreated_table_is_looked_up_again(world: ScriptedIoAdapter) -> None:
     assert asked.table == b"newcarts"
     world.refuse_request(member, asked.number, UNKNOWN_TABLE)
     assert isinstance(error_of(first), UnknownTable)
+
+
+def test_recreated_table_is_looked_up_again_for_a_get_that_has_gone_to_two_nodes(
+    world: ScriptedIoAdapter,
+) -> None:
+    get = world.get("alice", "carts")
+    world.tell_table(CARTS)
+    slow, late = only(world)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
+    member, asked = only(world)
+    world.questions(slow)
+    world.refuse_request(member, asked.number, UNKNOWN_TABLE, no_table(CARTS.id))
+    world.refuse_request(slow, late.number, UNKNOWN_TABLE, no_table(CARTS.id))
+    world.tell_table(NEW_CARTS)
+    member, asked = only(world)
+    assert asked.table == NEW_CARTS.id
+    world.show(member, asked, [b"x"])
+    assert get.outcome().value == b"x"
 
 
 def test_table_creation_with_unknown_outcome_is_never_retried(world: ScriptedIoAdapter) -> None:
