@@ -31,8 +31,6 @@ class LiveTable(TableModel):
         # The first call of ``create_table`` that has succeeded.
         self.creation = None
         self.ids = set()
-        # Set when a drop begins. The results of calls on the table then mean nothing.
-        self.is_dropped = False
         # Set while no new step may begin on the table.
         self.is_reserved = False
         # The steps that are running on the table.
@@ -161,6 +159,12 @@ class Caller:
             outcome = Outcome.REFUSED if isinstance(result, kvorum.Refused) else Outcome.UNKNOWN
         self.program.note(f"{self.key}, called at {call.began}: {result!r}")
         call.end(self.now, outcome, self.program.faults, self.table.has_quorum)
+        if self.table.drop.precedes(call):
+            is_temporary = isinstance(result, kvorum.OutcomeUnknown | kvorum.QuorumNotMet)
+            if isinstance(result, kvorum.Found | kvorum.Stored) or (
+                is_temporary and call.is_healthy
+            ):
+                raise Mismatch(f"not refused: a call on a dropped table has ended with {result!r}")
         if isinstance(result, kvorum.Found) and self.table.has_quorum:
             call.is_reliable = call.is_healthy or not (
                 result.fallback_read or result.may_miss_acknowledged

@@ -24,13 +24,8 @@ from tests.support.api_model.calls.tables import create_table
 from tests.support.api_model.cases import AllCases
 from tests.support.api_model.encodings import ENCODINGS
 from tests.support.api_model.model.atomic import SearchTooLong
-from tests.support.api_model.model.history import (
-    NEVER,
-    REPLICATION_US,
-    SECOND,
-    LockMismatch,
-    Mismatch,
-)
+from tests.support.api_model.model.bounds import PROMPT_US
+from tests.support.api_model.model.history import NEVER, REPLICATION_US, SECOND, Mismatch
 from tests.support.api_model.model.tables import RECORD_KEYS
 from tests.support.api_model.plans import type_of
 
@@ -233,9 +228,7 @@ class Program(ABC):
                 function(c)
             self.note(f"{what} ends")
         except Mismatch as error:
-            is_affected = table.is_dropped and not isinstance(error, LockMismatch)
-            if not self.excuse(Exemption.CONCURRENT_DROP.when(is_affected)):
-                self.fail(f"{error} [{what}, from {began}]")
+            self.fail(f"{error} [{what}, from {began}]")
         except SearchTooLong:
             self.unjudged += 1
         except kvorum.KvorumError as error:
@@ -246,13 +239,24 @@ class Program(ABC):
             table.steps.remove(c)
 
     def _is_excused(self, error, table, began):
-        if table.is_dropped and not isinstance(
-            error, kvorum.InternalError | kvorum.LockLost | kvorum.LockTimeout
-        ):
+        if table.is_dropped and self._is_caused_by_drop(error, table):
             return self.excuse(Exemption.CONCURRENT_DROP)
         if self.is_healthy_since(began):
             return False
         return self.excuse(Exemption.FAILED_REQUEST.when(isinstance(error, UNAVAILABLE)))
+
+    def _is_caused_by_drop(self, error, table):
+        drop = table.drop
+        if isinstance(error, kvorum.UnknownTable):
+            return True
+        if isinstance(error, CommandError):
+            return "no table" in str(error) or "dropped" in str(error)
+        # The context of the dropped table does not fit a new table of the same name.
+        if isinstance(error, kvorum.BadContext):
+            return bool(drop.later_creations)
+        # For a moment, the nodes disagree about the table.
+        is_disagreement = isinstance(error, kvorum.OutcomeUnknown | kvorum.QuorumNotMet)
+        return is_disagreement and self.now() <= drop.settled_at + PROMPT_US
 
     def finish(self):
         """Read everything on the healthy cluster, and let all consumers catch up."""

@@ -8,7 +8,7 @@ from functools import wraps
 
 import kvorum
 from tests.support.api_model.calls import step
-from tests.support.api_model.calls.tables import drop_and_replace
+from tests.support.api_model.calls.tables import check_id, drop_and_replace
 from tests.support.api_model.model.atomic import State
 from tests.support.api_model.model.history import SECOND, Call, Mismatch, Outcome
 from tests.support.api_model.model.item_expressions import Comparison
@@ -80,10 +80,11 @@ def _write(c, call, number, condition=None):
 @step(DYNAMODB, weight=0.3)
 def create_item_table(c):
     name, began = c.table.name, c.now
+    c.table.drop.creations.append(creation := Call(began))
     try:
         api(
             c,
-            Call(began),
+            creation,
             "CreateTable",
             TableName=name,
             BillingMode="PAY_PER_REQUEST",
@@ -104,9 +105,7 @@ def create_item_table(c):
         "TableStatus"
     ] != "ACTIVE":
         c.program.sleep(SECOND // 10)
-    c.table.ids.add(table["LatestStreamArn"])
-    if len(c.table.ids) > 1:
-        raise Mismatch(f"two tables: the name {name} has the streams {c.table.ids}")
+    check_id(c, table["LatestStreamArn"])
     c.table.creation = c.table.creation or call
     if c.chance(0.5):
         read_stream(c)
@@ -114,7 +113,8 @@ def create_item_table(c):
 
 @step(DYNAMODB, weight=0.2)
 def list_item_tables(c):
-    if c.table.name not in api(c, Call(c.now), "ListTables")["TableNames"]:
+    names = api(c, call := Call(c.now), "ListTables")["TableNames"]
+    if c.table.name not in names and call.ended < c.table.drop.began:
         raise Mismatch(f"wrong listing: the table {c.table.name} is missing")
 
 
@@ -127,7 +127,10 @@ def delete_item_table(c):
     def drop():
         api(c, Call(c.now), "DeleteTable", TableName=c.table.name)
 
-    drop_and_replace(c, drop, drop_if_present)
+    def read(c):
+        return api(c, Call(c.now), "GetItem", **_of_item(c))
+
+    drop_and_replace(c, drop, drop_if_present, read)
 
 
 # Single items.
@@ -421,9 +424,9 @@ class StreamReader:
             self._open(c)
         limit = c.random.choice((2, 1000))
         page = api(c, Call(c.now), "GetRecords", ShardIterator=self.iterator, Limit=limit)
-        if "NextShardIterator" not in page:
+        if "NextShardIterator" not in page and not c.table.is_dropped:
             raise Mismatch("missed change: the shard is closed, although its table exists")
-        self.iterator = page["NextShardIterator"]
+        self.iterator = page.get("NextShardIterator", self.iterator)
         for record in page["Records"]:
             change = record["dynamodb"]
             key, old = key_of(change["Keys"]), values_of(change.get("OldImage"))

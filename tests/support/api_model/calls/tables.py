@@ -1,6 +1,8 @@
 """Creating, changing, listing and dropping tables."""
 
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 
 import kvorum
 from kvorum.simulator.exemptions import Exemption
@@ -24,9 +26,10 @@ def settings_of(table):
 @step(NATIVE, weight=0.5)
 def create_table(c):
     """Programs do this at every start, so it also precedes any step on a missing table."""
-    table = c.table
+    table, call = c.table, Call(c.now)
+    table.drop.creations.append(call)
     try:
-        call, description = c.read(c.client.create_table, table.name, **settings_of(table))
+        description = c.run(call, c.client.create_table, table.name, **settings_of(table))
     except kvorum.BadRequest:
         if not table.has_changed_settings:
             raise
@@ -35,11 +38,17 @@ def create_table(c):
     _check_description(c, call, description)
 
 
+def check_id(c, table_id):
+    """Check that a name has only one id, unless the table was created again during its drop."""
+    table = c.table
+    table.ids.add(table_id)
+    if len(table.ids) > 1 + len(table.drop.later_creations):
+        raise Mismatch(f"two tables: the name {table.name} has the ids {table.ids}")
+
+
 def _check_description(c, call, description):
     table, options = c.table, description.options
-    table.ids.add(description.table_id)
-    if len(table.ids) > 1:
-        raise Mismatch(f"two tables: the name {table.name} has {len(table.ids)} ids")
+    check_id(c, description.table_id)
     ttl_us = round((options.get("ttl_seconds") or 0) * SECOND)
     if options["resolution"] != table.resolution or ttl_us not in table.default_ttls(call):
         raise Mismatch(f"wrong settings: {table.name} has {options}")
@@ -56,8 +65,10 @@ def set_table(c):
 def list_tables(c):
     call, descriptions = c.read(c.client.tables)
     named = [one for one in descriptions if one.name == c.table.name]
-    if not named and call.sees(c.table.creation):
+    if not named and call.sees(c.table.creation) and call.ended < c.table.drop.began:
         raise Mismatch(f"wrong listing: the table {c.table.name} is missing")
+    if named and c.table.drop.precedes(call):
+        raise Mismatch(f"wrong listing: the dropped table {c.table.name} is listed")
     for description in named:
         _check_description(c, call, description)
 
@@ -71,19 +82,30 @@ def drop_table(c):
         if any(description.name == c.table.name for description in c.client.tables()):
             drop()
 
-    drop_and_replace(c, drop, drop_if_present)
+    drop_and_replace(c, drop, drop_if_present, lambda c: c.open().get(c.key[0]))
 
 
-def drop_and_replace(c, drop, drop_if_present):
-    """Drop a table while other steps use it. The next step creates it again, and finds it empty."""
+def drop_and_replace(c, drop, drop_if_present, read):
+    """Drop a table while other steps use it. The next step creates it again, and finds it empty.
+
+    ``read`` is a function of a caller, which must raise ``UnknownTable`` after the drop.
+    """
     program, table = c.program, c.table
-    table.is_dropped = table.is_reserved = True
+    table.is_reserved = True
     is_alone = len(table.steps) == 1
+
+    def attempt():
+        table.drop.attempts.append(call := Call(c.now, exemptions=program.faults.exemptions))
+        c.run(call, drop)
+
     try:
-        program.insist(drop)
+        program.insist(attempt)
     except kvorum.UnknownTable as error:
         if not program.excuse_after_fault(Exemption.FAILED_REQUEST, table.creation.began):
             program.fail(f"unexpected error: {error!r} from a drop")
+    program.together(
+        [partial(_check_gone, replace(c, client=one), read) for one in program.clients]
+    )
     if not is_alone or not program.is_healthy_since(table.creation.began):
         # A creation that was under way may have created the table again.
         program.wait_until(lambda: len(table.steps) == 1)
@@ -92,6 +114,16 @@ def drop_and_replace(c, drop, drop_if_present):
             program.insist(drop_if_present)
         program.wait_until_healthy()
     program.replace_table(table)
+
+
+def _check_gone(c, read):
+    call = Call(c.now)
+    if c.table.drop.precedes(call):
+        with suppress(kvorum.UnknownTable):
+            result = c.program.insist(partial(read, c))
+            # A creation can have begun during the read.
+            if c.table.drop.precedes(call):
+                raise Mismatch(f"not refused: a read of a dropped table has returned {result!r}")
 
 
 @step(NATIVE, weight=0.1)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
+from tests.support.api_model.model.drop import Drop
 from tests.support.api_model.model.history import NEVER, PERMANENT, Call, Expiry, Mismatch, Outcome
 
 SEARCH_STEPS_MAX = 5_000
@@ -33,6 +34,8 @@ class Operation:
     # Whether the operation does not depend on the state before it.
     is_blind: bool = False
     is_write: bool = True
+    # Whether the operation is a read that has found no value.
+    is_miss: bool = False
 
     @property
     def deadline(self):
@@ -43,8 +46,9 @@ class Operation:
 class AtomicRecord:
     empty = frozenset()
 
-    def __init__(self):
+    def __init__(self, drop=None):
         self._operations = []
+        self._drop = drop or Drop()
 
     def add(self, call, description, apply, is_blind=False):
         self._operations.append(Operation(call, description, apply, is_blind))
@@ -102,13 +106,26 @@ class AtomicRecord:
     def _verify_with(self, *reads):
         operations = [one for one in self._operations if one.call.outcome is not Outcome.REFUSED]
         operations += reads
-        if not _has_order(operations):
+        if not _has_order(operations) and not self._has_order_despite_drop(operations):
             history = "; ".join(
                 f"{one.description} from {one.call.began} to {one.call.ended} "
                 f"({one.call.outcome.name})"
                 for one in operations[-8:]
             )
             raise Mismatch(f"not linearizable: the history ends with {history}")
+
+    def _has_order_despite_drop(self, operations):
+        """A drop can delete the record at any time, and a read that overlaps it can miss it."""
+        drop = self._drop
+        kept = [one for one in operations if not (one.is_miss and drop.overlaps(one.call))]
+        deletes = [
+            Operation(Call(call.began), "drop", lambda state: State(), is_blind=True)
+            for call in drop.attempts
+        ]
+        if not deletes or not _has_order(kept + deletes):
+            return False
+        drop.count_excuse()
+        return True
 
 
 def _read(read, values, expires_at):
@@ -120,7 +137,8 @@ def _read(read, values, expires_at):
         return state
 
     description = f"read {sorted(values)}, expiring at {expires_at}"
-    return Operation(Call(read.began, read.ended, Outcome.OK), description, apply, is_write=False)
+    call = Call(read.began, read.ended, Outcome.OK)
+    return Operation(call, description, apply, is_write=False, is_miss=not values)
 
 
 def _if_present(state):

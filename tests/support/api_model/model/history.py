@@ -20,6 +20,7 @@ class Excuse(Enum):
 
     STALE_READ = "stale_read"
     DUPLICATE_SIBLING = "duplicate_sibling"
+    CONCURRENT_DROP = "concurrent_drop"
 
 
 class Mismatch(AssertionError):
@@ -87,6 +88,10 @@ class Call:
         self.is_healthy = self.is_reliable = faults.is_healthy(self.began, now)
         self.over_at = faults.healthy_at(now) if outcome is Outcome.UNKNOWN else now
         self.visible_at = faults.healthy_at(now) + (0 if has_quorum else REPLICATION_US)
+
+    @property
+    def is_ok(self):
+        return self.outcome is Outcome.OK
 
     def use(self, excuse):
         if self.exemptions is not None:

@@ -30,8 +30,8 @@ class ValueRecord:
 
     empty = frozenset()
 
-    def __init__(self, is_lww):
-        self.register = Register(is_lww)
+    def __init__(self, is_lww, drop=None):
+        self.register = Register(is_lww, drop)
         self._touches = []
 
     def write(self, call, value, expiry, context=CURRENT, may_move=False):
@@ -99,10 +99,10 @@ class ValueRecord:
 class ElementRecord:
     """A set or a map. All elements expire together."""
 
-    def __init__(self, is_map):
+    def __init__(self, is_map, drop=None):
         self.is_map = is_map
         self.empty = {} if is_map else frozenset()
-        self._registers = {name: Register() for name in NAMES}
+        self._registers = {name: Register(drop=drop) for name in NAMES}
         self._changes = []
         self._unfinished = 0  # The number of changes whose ``finish`` has not been called.
         self._expiry = PERMANENT
@@ -145,7 +145,9 @@ class ElementRecord:
         self._expire(call.began)
         before, before_call = self._expiry, replace(call, over_at=call.began, is_reliable=True)
         registers = self._registers.values()
-        may_be_empty = not any(register.lost(before_call, ()) for register in registers)
+        may_be_empty = all(
+            register.drop.attempts or not register.lost(before_call, ()) for register in registers
+        )
         may_have_elements = any(register.candidates(before_call) for register in registers)
         # A change can begin at the instant at which another ends, but before its ``finish``.
         has_overlap = self._unfinished > 0
@@ -216,8 +218,8 @@ class CounterRecord:
 
     empty = 0
 
-    def __init__(self):
-        self._register = Register()
+    def __init__(self, drop=None):
+        self._register = Register(drop=drop)
         self._amounts = []
 
     def add(self, call, amount):
@@ -247,7 +249,11 @@ class CounterRecord:
             raise Mismatch("wrong expiry: a counter expires")
 
     def _error(self, read, total):
-        required = self._register.lost(read, ())
+        error = self._error_with(read, total, self._register.lost(read, ()))
+        is_part = error and not self._error_with(read, total, [])
+        return "" if is_part and self._register.drop.excuses_missing_records(read) else error
+
+    def _error_with(self, read, total, required):
         possible = [write.value for write in self._register.candidates(read)]
         optional = [self._amounts[number] for number in possible if number not in required]
         rest = total - sum(self._amounts[number] for number in required)

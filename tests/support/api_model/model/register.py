@@ -8,6 +8,7 @@ it. A value must be returned unless something may have replaced it, or it may ha
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from tests.support.api_model.model.drop import Drop
 from tests.support.api_model.model.history import PERMANENT, Call, Excuse, Expiry, Outcome
 
 # In place of a context: the write replaces whatever its coordinator reads.
@@ -36,8 +37,9 @@ class Write:
 class Register:
     """With ``is_lww``, the write with the latest timestamp replaces all others."""
 
-    def __init__(self, is_lww=False):
+    def __init__(self, is_lww=False, drop=None):
         self.is_lww = is_lww
+        self.drop = drop or Drop()
         self.writes = []
         # Pairs of a write and the touch that has certainly given it another expiry.
         self.touched = []
@@ -146,6 +148,6 @@ class Register:
             return f"{sorted(extra)} cannot be there; only {sorted(possible)} can"
         if self.is_lww and len(values) > 1:
             return "a last-write-wins key has siblings"
-        if lost := self.lost(read, values):
+        if (lost := self.lost(read, values)) and not self.drop.excuses_missing_records(read):
             return f"{lost} must be there, or a value that has replaced it"
         return ""

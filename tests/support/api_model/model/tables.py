@@ -1,19 +1,20 @@
 """A table from its creation until it is dropped: its records, and its default time to live."""
 
-from functools import cache, reduce
+from functools import cache, partial, reduce
 
 from tests.support.api_model.model.atomic import AtomicRecord
+from tests.support.api_model.model.drop import Drop
 from tests.support.api_model.model.history import NEVER, Call, Expiry, Outcome
 from tests.support.api_model.model.records import CounterRecord, ElementRecord, ValueRecord
 from tests.support.api_model.model.register import Register, Write
 
 RECORD_TYPES = {
-    "siblings": lambda: ValueRecord(is_lww=False),
-    "lww": lambda: ValueRecord(is_lww=True),
+    "siblings": partial(ValueRecord, is_lww=False),
+    "lww": partial(ValueRecord, is_lww=True),
     "atomic": AtomicRecord,
     "dynamodb": AtomicRecord,
-    "set": lambda: ElementRecord(is_map=False),
-    "map": lambda: ElementRecord(is_map=True),
+    "set": partial(ElementRecord, is_map=False),
+    "map": partial(ElementRecord, is_map=True),
     "counter": CounterRecord,
 }
 # Pairs of a key and a sort key. Some keys are prefixes of others.
@@ -35,9 +36,11 @@ class TableModel:
         self.resolution = resolution
         # Whether r + w > n.
         self.has_quorum = has_quorum
-        self.records = {key: RECORD_TYPES[resolution]() for key in RECORD_KEYS}
+        self.drop = Drop()
+        self.records = {key: RECORD_TYPES[resolution](drop=self.drop) for key in RECORD_KEYS}
         # Whether any value may have been given a time to live.
         self.may_have_lifetimes = False
+        self._first_ttl_us = ttl_us
         self._default_ttl = Register(is_lww=True)
         self.set_default_ttl(Call(0, 0, Outcome.OK, True, True, 0, 0), ttl_us)
 
@@ -51,7 +54,13 @@ class TableModel:
 
     def default_ttls(self, call):
         """Return the default times to live that a call may meet. 0 stands for none."""
-        return {write.value for write in self._default_ttl.candidates(call)}
+        ttls = {write.value for write in self._default_ttl.candidates(call)}
+        return ttls | {self._first_ttl_us} if self.drop.later_creations else ttls
+
+    @property
+    def is_dropped(self):
+        """Whether the table's drop has begun."""
+        return bool(self.drop.attempts)
 
     def expiry(self, call, ttl_us):
         """Return a function for the expiry of a value that is written with this time to live."""
