@@ -124,6 +124,10 @@ class Program(ABC):
     def other_client(self, client):
         return self.clients[(self.clients.index(client) + 1) % len(self.clients)]
 
+    def faults_of(self, client):
+        """Return the periods of the faults that can disturb a client's own requests."""
+        return self.faults
+
     def is_healthy_since(self, time):
         return self.faults.is_healthy(time, self.now())
 

@@ -44,6 +44,8 @@ BEGIN_US = STARTUP_US + SECOND // 2
 STEP_TIMEOUT_US = 300 * SECOND
 TOUR_TIMEOUT_US = 60 * SECOND
 UNJUDGED = "unjudged steps"
+# The faults that strike only the client with the number ``PlannedFault.node``.
+ONE_CLIENT = ("isolate_client", "reset_client")
 
 
 def _period_of(fault):
@@ -96,6 +98,11 @@ class SimulatedProgram(Program):
             ended.wait()
         if errors:
             raise min(errors, key=lambda error: not isinstance(error, AssertionError))
+
+    def faults_of(self, client):
+        number = self.clients.index(client) + 1
+        own = [one for one in self.plan.faults if one.kind not in ONE_CLIENT or one.node == number]
+        return FaultPeriods(map(_period_of, own))
 
     def step_of(self, kind):
         return partial(waiting.run_step, kind) if kind in waiting.KINDS else super().step_of(kind)

@@ -38,7 +38,8 @@ class Copy:
         # The contents of every change, by record and index.
         self.changes = {}
         self._repeats = Counter()
-        self._first_received_at = {}  # With the same keys as ``_repeats``.
+        # When each count in ``_repeats`` began.
+        self._counted_from = {}
         self._checked = set()
 
     def note(self, c, change):
@@ -69,9 +70,12 @@ class Copy:
             self.latest[key] = change.index, contents
         writes = len(c.table.stored[key])
         self._repeats[key, writes] = self._repeats[key, writes] + 1 if contents == previous else 0
-        since = self._first_received_at.setdefault((key, writes), c.now)
-        if self._repeats[key, writes] > REPEATS_MAX and not _excuse_repetition(c, since):
-            raise Mismatch(f"no progress: {self.name} receives {contents} of {key} over and over")
+        since = self._counted_from.setdefault((key, writes), c.now)
+        if self._repeats[key, writes] > REPEATS_MAX:
+            if not c.program.excuse_after_fault(Exemption.REPEATED_DELIVERY, since):
+                raise Mismatch(f"no progress: {self.name} gets {contents} of {key} over and over")
+            # A fault explains only the repetitions that it overlaps.
+            self._repeats[key, writes], self._counted_from[key, writes] = 0, c.now
         return key
 
     def check_complete(self, c, since, until):
@@ -101,10 +105,6 @@ class Copy:
             self.check_complete(c, 0, call.began)
 
 
-def _excuse_repetition(c, since):
-    return c.program.excuse_after_fault(Exemption.REPEATED_DELIVERY, since)
-
-
 def _number(c, stored):
     """Decode the value of a write, which may have used another of the table's encodings."""
     *others, last = c.table.encodings
@@ -121,11 +121,11 @@ def _copy(c, name, catch_up):
 
 
 def _read_feed(c, copy, seconds=1.0, most=None):
-    last, began = {}, c.now
+    last = {}
     with c.open().changes(copy.name, timeout_seconds=seconds) as changes:
         for count, change in enumerate(changes, 1):
             key, _ = copy.note(c, change)
-            if change.index < last.get(key, 0) and not _excuse_repetition(c, began):
+            if change.index < last.get(key, 0):
                 raise Mismatch(f"wrong change: the changes of {key} are out of order")
             last[key] = change.index
             if change.index >= copy.latest.get(key, (0,))[0]:

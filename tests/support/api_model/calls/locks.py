@@ -17,6 +17,8 @@ LOOP_US = 10 * SECOND
 LONG_JOB_US = 8 * SECOND
 WAIT_SECONDS = 120
 IDLE_OBJECTS_MAX = 2
+# "If no client is watching, the lock expires 20 seconds later" than its time to live.
+UNWATCHED_US = 20 * SECOND
 
 
 @dataclass
@@ -25,7 +27,7 @@ class Waiter:
     since: int
     # The number of its own client's workers that were already waiting.
     threads_ahead: int
-    # How often each other worker has acquired the lock meanwhile.
+    # How often each other worker has acquired the lock since then, or since the last fault.
     overtakes: Counter = field(default_factory=Counter)
 
 
@@ -38,6 +40,12 @@ class LockModel:
         self.used_at = 0
         # By client: the lock objects that earlier workers have left, and that later ones may use.
         self.idle_objects = {}
+        self.ttls_us = {}  # By lock object.
+
+    @property
+    def orphan_us(self):
+        """How long the lock can appear to be held after a fault."""
+        return max(self.ttls_us.values()) + UNWATCHED_US
 
     def finish(self, c):
         """Whatever has happened to a lock object, it can acquire the lock on a healthy cluster."""
@@ -58,15 +66,23 @@ class LockModel:
         self.holders.append(lock)
         self.token = lock.token
         for waiter in self.waiters.values():
-            since, overtakes = waiter.since, waiter.overtakes
-            overtakes[worker] += c.now > since + QUEUED_US
+            overtakes = waiter.overtakes
+            overtakes[worker] += c.now > waiter.since + QUEUED_US
             # Clients that are restricted to different nodes take turns by node. The worker can
             # then win once more for each waiter that was ahead at this waiter's node.
             others = len(overtakes) - 1 if c.program.plan.only_given else 0
             # Clients take turns too, "about once for each thread that is ahead".
             allowed = OVERTAKES_MAX + max(others, waiter.threads_ahead)
-            if overtakes[worker] > allowed and not _may_be_delayed(c, since):
+            if overtakes[worker] <= allowed:
+                continue
+            if not _may_be_delayed(c, waiter.since):
                 raise LockMismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
+            # The waiter may have lost its place, but a fault explains that only once.
+            waiter.since, waiter.overtakes = c.now, Counter()
+            waiter.threads_ahead = self.threads_of(waiter.client) - 1
+
+    def threads_of(self, client):
+        return sum(waiter.client is client for waiter in self.waiters.values())
 
 
 @step(NATIVE, weight=0.7)
@@ -87,14 +103,17 @@ def work_under_lock(c):
             lock = idle.pop()
         else:
             lock = c.client.lock("job", ttl_seconds=ttl_seconds, timeout_seconds=WAIT_SECONDS)
+            model.ttls_us[lock] = ttl_seconds * SECOND
         try:
             _take_turn(c, model, worker, lock, job_us)
         finally:
             idle.append(lock)
 
 
-def _may_be_lost(c, since):
-    return c.program.excuse_after_fault(Exemption.INTERRUPTED_LOCK, since)
+def _may_be_lost(c, model, lock, since):
+    """A holder renews its lock after a third of the time to live, and relies on nine tenths."""
+    disturbed_us = c.program.faults_of(c.client).longest_disturbance(since, c.now)
+    return c.program.excuse(Exemption.INTERRUPTED_LOCK.when(2 * disturbed_us > model.ttls_us[lock]))
 
 
 def _may_be_delayed(c, since):
@@ -104,19 +123,18 @@ def _may_be_delayed(c, since):
 def _take_turn(c, model, worker, lock, job_us):
     began, is_blocking = c.now, c.chance(0.9)
     was_free = not model.holders and not model.waiters
-    threads_ahead = sum(waiter.client is c.client for waiter in model.waiters.values())
-    model.waiters[worker] = Waiter(c.client, began, threads_ahead)
+    model.waiters[worker] = Waiter(c.client, began, model.threads_of(c.client))
     try:
         is_acquired = lock.acquire(blocking=is_blocking)
     except kvorum.LockTimeout:
-        if not _may_be_delayed(c, began):
+        if not _may_be_delayed(c, c.now - model.orphan_us):
             raise
         return
     finally:
         del model.waiters[worker]
     if not is_acquired:
         is_unused = not model.holders and not model.waiters and model.used_at < began - SECOND
-        if was_free and is_unused and not _may_be_delayed(c, 0):
+        if was_free and is_unused and not _may_be_delayed(c, began - model.orphan_us):
             raise LockMismatch("false conflict: a free lock was not acquired")
         return
     try:
@@ -126,7 +144,7 @@ def _take_turn(c, model, worker, lock, job_us):
             raise kvorum.LockLost("locked() or owned() is false")
         lock.check()
     except kvorum.LockLost:
-        if not _may_be_lost(c, began):
+        if not _may_be_lost(c, model, lock, began):
             raise
     finally:
         _release(c, model, lock, began)
@@ -137,11 +155,11 @@ def _release(c, model, lock, began):
         model.holders.remove(lock)
     model.used_at = c.now
     # "A lock that was lost can be acquired again, with or without a release in between."
-    if not lock.is_held and c.chance(0.8) and _may_be_lost(c, began):
+    if not lock.is_held and c.chance(0.8) and _may_be_lost(c, model, lock, began):
         return
     try:
         lock.release()
     except kvorum.LockLost:
-        if not _may_be_lost(c, began):
+        if not _may_be_lost(c, model, lock, began):
             raise
     model.used_at = c.now

@@ -50,6 +50,11 @@ class FaultPeriods:
     def is_healthy(self, since, until):
         return not any(start <= until and since < end for start, end in self._periods)
 
+    def longest_disturbance(self, since, until):
+        """Return for how long at a stretch the cluster may have been unhealthy in a period."""
+        starts = [max(start, since) for start, _ in self._periods if start <= until]
+        return max((min(self.healthy_at(start), until) - start for start in starts), default=0)
+
     def healthy_at(self, time):
         """Return the first time, not before ``time``, at which the cluster must be healthy."""
         for start, end in self._periods:

@@ -111,9 +111,9 @@ class Scene:
         except kvorum.KvorumError as error:
             if process is not None and process.is_dead:
                 return
-            if isinstance(error, kvorum.UnknownTable | kvorum.LockLost):
+            if isinstance(error, kvorum.UnknownTable):
                 began = self.began
-            elif not isinstance(error, UNAVAILABLE):
+            elif not isinstance(error, (*UNAVAILABLE, kvorum.LockLost)):
                 raise
             is_disturbed = not program.stopwatch.is_healthy(host, began)
             is_loss = isinstance(error, kvorum.LockLost)
