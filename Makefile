@@ -14,7 +14,7 @@ STAGES ?=
 PYTHONS ?= $(shell for minor in 11 12 13 14; do \
 	python3.$$minor -c 'import sys; print(sys.executable)' 2>/dev/null; done)
 
-.PHONY: setup demo test test-changed test-all lint types format sim costs soak bench docs build coverage system-packages torture clean
+.PHONY: setup demo test test-changed test-all test-speed test-status lint types format sim costs soak bench docs build coverage system-packages torture clean
 
 # "make demo" installs only the runtime dependencies. The development tools are installed by the
 # first target that needs them.
@@ -41,9 +41,19 @@ BASE ?= main
 test-changed: setup
 	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.changed_tests --base $(BASE)
 
-# All stages, including the long ones.
+# The gate: all stages whose verdict does not depend on the machine's speed. Like test-speed, it
+# runs only the stages that have no verdict on this working tree yet.
 test-all: setup
 	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.stages --all
+
+test-speed: setup
+	@KVORUM_REQUIRE=$(REQUIRE) $(BIN)/python -m scripts.stages --speed
+
+# Prints the verdicts of test-all, or with OF=speed those of test-speed, and runs no stage.
+OF ?= all
+JSON ?=
+test-status: setup
+	@$(BIN)/python -m scripts.stages --$(OF) --status $(if $(JSON),--json)
 
 lint: setup
 	$(BIN)/ruff check .
@@ -70,6 +80,11 @@ costs: setup
 .PHONY: outages
 outages: setup
 	@$(BIN)/python -m tests.outages --write --rows '$(value ROWS)'
+
+# Finds new stored plans for those that have gone stale. See docs/internals/testing.md.
+.PHONY: plans
+plans: setup
+	@$(BIN)/python -m tests.support.stored_plans
 
 # All features together on compiled nodes, with faults. See docs/internals/testing.md.
 soak: setup
@@ -127,6 +142,8 @@ system-packages:
 	@scripts/system-packages
 	@scripts/lambda-emulator
 
+# The gate with fresh seeds and examples, and further simulation. To resume the gate, pass the same
+# FROM again.
 torture: setup
 	KVORUM_REQUIRE=all KVORUM_HYPOTHESIS_PROFILE=long KVORUM_FIRST_SEED=$(FROM) \
 		$(BIN)/python -m scripts.stages --all

@@ -132,7 +132,8 @@ def main() -> int:
     if not tests:
         print(f"No test is near a file that differs from {arguments.base}.")
         return 0
-    pytest = (sys.executable, "-m", "pytest", "-q", "-m", "not exhaustive", *BY_FILE)
+    marks = "not exhaustive and not speed"
+    pytest = (sys.executable, "-m", "pytest", "-q", "-m", marks, *BY_FILE)
     return subprocess.call((*pytest, *options, *tests))
 
 

@@ -41,6 +41,9 @@ settings.register_profile(
 )
 settings.load_profile(os.environ.get("KVORUM_HYPOTHESIS_PROFILE") or "default")
 
+# With the default threshold, garbage collections take a third of the time for importing the tests.
+gc.set_threshold(50_000)
+
 # A shell's background job ignores SIGINT, and nohup ignores SIGHUP. Restore both signals, because
 # the processes that tests start would inherit these settings.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -70,13 +73,21 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_finish() -> None:
     """Keep garbage collections from visiting all modules and collected tests again and again."""
     gc.freeze()
-    gc.set_threshold(50_000)
 
 
 @pytest.fixture
 def update_scripts(request: pytest.FixtureRequest) -> bool:
     """Whether to rewrite golden files instead of comparing with them."""
     return bool(request.config.getoption("--update-scripts"))
+
+
+@pytest.fixture(params=["untimed", pytest.param("timed", marks=pytest.mark.speed)])
+def is_timed(request: pytest.FixtureRequest) -> bool:
+    """Whether a test that checks both correctness and speed may assert on speed.
+
+    Such a test runs twice: untimed in ``make test-all``, and timed in ``make test-speed``.
+    """
+    return bool(request.param == "timed")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -168,12 +179,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     tally = os.environ.get("KVORUM_TEST_TALLY")
     if tally:
         failures = [*stats.get("failed", []), *stats.get("error", [])]
+        # With KVORUM_REQUIRE=all, a missing requirement fails a test instead of skipping it.
+        unmet = [report for report in failures if report.longreprtext.startswith(REASON_PREFIX)]
         counts = {
             "passed": len(stats.get("passed", [])),
             "failed": len(failures),
-            "failures": [report.nodeid for report in failures],
+            "failures": [report.nodeid for report in failures if report not in unmet],
             "skipped": len(stats.get("skipped", [])),
-            "lacking": lacking,
+            "lacking": lacking + [f"{report.nodeid}  {report.longreprtext}" for report in unmet],
         }
         with Path(tally).open("a") as file:
             file.write(json.dumps(counts) + "\n")

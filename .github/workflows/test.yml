@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 jobs:
-  # Every stage, including the compiled build and the tests that need root, in parallel jobs.
+  # The stages of "make test-all", including those that need root, in parallel jobs.
   complete:
     strategy:
       fail-fast: false
@@ -23,9 +23,12 @@ jobs:
           - processes
           - drill figures benchmarks compiled other-pythons
           - seeds all-seeds costs machine-costs outages
-          - kubernetes
+          - full-disks
+          - machines aged-store
+          - damage
+          - kubernetes pod-scenarios
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     container:
       image: python:3.11-bookworm
       options: --privileged --init
@@ -35,7 +38,7 @@ jobs:
           fetch-depth: 0  # The tests take earlier releases from the history.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.stages == 'kubernetes'
+        if: contains(matrix.stages, 'kubernetes') || contains(matrix.stages, 'other-pythons')
       - uses: actions/setup-go@v6
         if: matrix.stages == 'processes'
         with:

@@ -1,4 +1,4 @@
-"""A small form of the aged-store drill. ``make aged-store`` runs the full one."""
+"""A small form of the aged-store drill. ``tests/drill`` has the full one."""
 
 import pytest
 

@@ -266,7 +266,7 @@ def tables_of(cluster: RunningCluster) -> list[str]:
 
 
 def test_bench_command_obeys_its_options_and_drops_its_table_afterwards(
-    cluster: RunningCluster,
+    cluster: RunningCluster, is_timed: bool
 ) -> None:
     before = tables_of(cluster)
     options = ["--seconds", "1", "--keys", "500", "--processes", "2", "--connections", "2"]
@@ -278,7 +278,7 @@ def test_bench_command_obeys_its_options_and_drops_its_table_afterwards(
     measured = json.loads(result.stdout)
     assert (measured["load"]["distribution"], measured["errors"]) == ("uniform", {})
     assert (measured["not_found"], measured["siblings"]) == (0, 0)
-    assert measured["gets"]["operations"] > 50
+    assert measured["gets"]["operations"] > (50 if is_timed else 0)
     assert measured["puts"]["p50_us"] <= measured["puts"]["p99.9_us"]
     # The puts fail, because they require disk durability and the nodes run in memory.
     options += ["--table", "default", "--durability", "quorum"]

@@ -13,7 +13,7 @@ NOT_FOLLOWED = {
     "failures.md: Old files that a node has kept": "test_damage.py takes these steps.",
     "failures.md: Two tables have one name": "test_hidden_tables.py runs its commands.",
     "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",
-    "kubernetes.md: Autoscaling": "tests/kubernetes/scenarios.py runs the real autoscaler.",
+    "kubernetes.md: Autoscaling": "tests/kubernetes runs the real autoscaler.",
     "kubernetes.md: Grow the volumes": "tests/kubernetes runs its commands.",
     "kubernetes.md: Replace a lost zone": "tests/kubernetes runs its commands.",
     "kubernetes.md: Restore a backup": "tests/kubernetes runs its commands.",

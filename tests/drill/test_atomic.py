@@ -55,6 +55,12 @@ class OperationLog:
     def added(self) -> list[Line]:
         return [line for line in self.lines() if line["kind"] == "add"]
 
+    def wait_for_add_after(self, moment_ns: int) -> None:
+        wait_until(
+            lambda: any(line["began"] > moment_ns and line["ended"] for line in self.added()),
+            "writes do not resume",
+        )
+
 
 def fail_each_leader(cluster: NetworkCluster, log: OperationLog) -> list[tuple[str, float, float]]:
     """Inject each fault into the current leader. Return each fault's name, start and end."""
@@ -63,8 +69,10 @@ def fail_each_leader(cluster: NetworkCluster, log: OperationLog) -> list[tuple[s
         leader = list(cluster.processes)[log.added()[-1]["leader"] - 1]
         began = time.monotonic()
         fault(cluster, leader)
+        injected = time.monotonic_ns()
         time.sleep(FAULT_SECONDS)
         times.append((fault.__name__, began, time.monotonic()))
+        log.wait_for_add_after(injected)
         remove_faults(cluster)
         cluster.wait_until_caught_up()
         time.sleep(CALM_SECONDS)
@@ -121,7 +129,7 @@ def operation_of(line: Line, rows: dict[int, Held]) -> HistoryOperation:
     return operation
 
 
-def test_atomic_table_stays_linearizable_while_leaders_fail(tmp_path: Path) -> None:
+def test_atomic_table_stays_linearizable_while_leaders_fail(tmp_path: Path, is_timed: bool) -> None:
     porcupine = tmp_path / "judge"
     subprocess.run(["go", "build", "-o", porcupine, "."], cwd=PORCUPINE_SOURCE, check=True)
     file = tmp_path / "told"
@@ -161,5 +169,6 @@ def test_atomic_table_stays_linearizable_while_leaders_fail(tmp_path: Path) -> N
         f"{len(lines)} lines, {sure} added, {unknown} unknown, sum {total}; gaps {gaps}\n"
     )
     assert sure <= total <= sure + unknown
-    for fault, seconds in FAULTS:
-        assert gaps[fault.__name__] <= seconds, gaps
+    if is_timed:
+        for fault, seconds in FAULTS:
+            assert gaps[fault.__name__] <= seconds, gaps

@@ -2,10 +2,11 @@
 
 A client is *entitled* to service while it can reach a node that can reach another node. Two nodes
 are enough to write any key, if only as hints. From the start of the network partition until after
-it has healed, an entitled client must never go long without a successful request.
+it has healed, an entitled client must never go long without a successful request. The untimed
+test instead keeps each network partition until every entitled client has been served.
 
-``KVORUM_DRILL_CUTS=30 python -m scripts.stages drill`` runs more network partitions, and ``pytest
--s`` prints the results.
+``KVORUM_DRILL_CUTS=30 python -m scripts.stages timed-drill`` runs more network partitions, and
+``pytest -s`` prints the results.
 """
 
 import os
@@ -68,8 +69,17 @@ def entitled(names: list[str], cut: set[Path]) -> list[str]:
     return [name for name in names if any(len(reached[peer]) > 1 for peer in reached[name])]
 
 
+def hold(seconds: float, served: list[Probes], is_timed: bool) -> None:
+    """Leave the network as it is. If untimed, also wait until these clients have written a key."""
+    start = time.time()
+    time.sleep(seconds)
+    if not is_timed:
+        for probes in served:
+            probes.wait_until_served(start, {"put"})
+
+
 def longest_gap(
-    cluster: NetworkCluster, cut: set[Path], probes: dict[str, Probes]
+    cluster: NetworkCluster, cut: set[Path], probes: dict[str, Probes], is_timed: bool
 ) -> tuple[float, float]:
     """Partition and heal the network. Return an entitled host's longest time without a success.
 
@@ -78,9 +88,9 @@ def longest_gap(
     served = entitled(list(probes), cut)
     start = time.time()
     cluster.hosts.cut_paths(cut)
-    time.sleep(CUT_SECONDS)
+    hold(CUT_SECONDS, [probes[name] for name in served], is_timed)
     cluster.hosts.heal()
-    time.sleep(HEALED_SECONDS)
+    hold(HEALED_SECONDS, list(probes.values()), is_timed)
     end = time.time()
     gaps = []
     for name in served:
@@ -98,7 +108,7 @@ def longest_gap(
 
 
 @pytest.mark.timeout(600)
-def test_clients_that_reach_two_nodes_are_served_in_every_network_partition() -> None:
+def test_clients_that_reach_two_nodes_are_served_in_every_network_partition(is_timed: bool) -> None:
     random = seeded_random()
     shapes = random.sample(list(SHAPES), len(SHAPES))
     gaps: list[float] = []
@@ -109,11 +119,12 @@ def test_clients_that_reach_two_nodes_are_served_in_every_network_partition() ->
         for number in range(CUTS):
             shape = shapes[number % len(shapes)]
             order = random.sample(names, len(names))
-            gap, wall = longest_gap(cluster, SHAPES[shape](order), probes)
+            gap, wall = longest_gap(cluster, SHAPES[shape](order), probes, is_timed)
             gaps.append(gap)
             sys.stdout.write(
                 f"{shape} of {' '.join(order)}: {gap:.2f} s without a success, {wall:.2f} s by the "
                 "wall clock\n"
             )
     sys.stdout.write(f"the longest in {CUTS} cuts: {max(gaps):.2f} s\n")
-    assert max(gaps) < LONGEST_GAP
+    if is_timed:
+        assert max(gaps) < LONGEST_GAP

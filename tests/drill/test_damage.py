@@ -1,4 +1,4 @@
-"""A short run of the damage drill. ``make damage`` runs a long one."""
+"""The damage drill with fixed seeds. ``make damage`` runs a longer one with a fresh seed."""
 
 from multiprocessing import resource_tracker
 
@@ -13,6 +13,10 @@ def running_resource_tracker():
     resource_tracker.ensure_running()
 
 
+@pytest.mark.parametrize(
+    ("faults", "seed"),
+    [(6, 1), pytest.param(100, 2, marks=[pytest.mark.exhaustive, pytest.mark.timeout(3600)])],
+)
 @pytest.mark.parametrize("engine", ["lmdb", "rocksdb"])
-def test_damaged_files_cause_no_wrong_answer_and_are_repaired(engine):
-    assert run_drill(engine, 6, 1, print)["refilled"]
+def test_damaged_files_cause_no_wrong_answer_and_are_repaired(engine, faults, seed):
+    assert run_drill(engine, faults, seed, print)["refilled"]

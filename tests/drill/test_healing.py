@@ -1,10 +1,11 @@
 """Links between five real nodes are restored in various orders, with clients on each host.
 
 A client is *entitled* to service as soon as it can reach a node that can reach another node. Two
-nodes are enough to write any key, if only as hints, and to read it sloppily.
+nodes are enough to write any key, if only as hints, and to read it sloppily. The untimed test
+does not judge how soon, but waits in each step until every entitled client has been served.
 
-``KVORUM_DRILL_HEALINGS=20 python -m scripts.stages drill`` runs more rounds, and ``pytest -s``
-prints the results.
+``KVORUM_DRILL_HEALINGS=20 python -m scripts.stages timed-drill`` runs more rounds, and
+``pytest -s`` prints the results.
 """
 
 import os
@@ -17,7 +18,7 @@ from random import Random
 
 import pytest
 
-from tests.drill.test_cuts import Path, entitled
+from tests.drill.test_cuts import Path, entitled, hold
 from tests.support.network.cluster import NetworkCluster, Probes, network_cluster
 from tests.support.processes.traffic import Request
 from tests.support.requirements import requires
@@ -81,7 +82,9 @@ SHAPES = {
 }
 
 
-def run(cluster: NetworkCluster, steps: Iterator[Step]) -> dict[str, list[tuple[float, float]]]:
+def run(
+    cluster: NetworkCluster, steps: Iterator[Step], probes: dict[str, Probes], is_timed: bool
+) -> dict[str, list[tuple[float, float]]]:
     """Run the steps. Return, for each host, the periods in which its clients were entitled."""
     names = list(cluster.processes)
     periods: dict[str, list[tuple[float, float]]] = {name: [] for name in names}
@@ -96,7 +99,7 @@ def run(cluster: NetworkCluster, steps: Iterator[Step]) -> dict[str, list[tuple[
         cut = wanted
         for name in served:
             since.setdefault(name, time.time())
-        time.sleep(seconds)
+        hold(seconds, [probes[name] for name in served], is_timed)
     for name, start in since.items():
         periods[name].append((start, time.time()))
     return periods
@@ -114,7 +117,7 @@ def evaluate(probes: Probes, periods: list[tuple[float, float]]) -> tuple[list[R
 
 
 @pytest.mark.timeout(900)
-def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
+def test_clients_are_served_again_as_soon_as_links_are_restored(is_timed: bool) -> None:
     random = seeded_random()
     able: list[Request] = []
     gaps: list[float] = []
@@ -125,7 +128,7 @@ def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
         }
         for _ in range(ROUNDS):
             for shape, steps in SHAPES.items():
-                periods = run(cluster, steps(names, random))
+                periods = run(cluster, steps(names, random), probes, is_timed)
                 results = [evaluate(probes[name], periods[name]) for name in names]
                 requests = [request for operations, _ in results for request in operations]
                 errors = [request.error for request in requests if request.error]
@@ -137,6 +140,7 @@ def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
                     f"{gaps[-1]:.2f} s without a success\n"
                 )
                 time.sleep(HEALED_SECONDS)
-    good = sum(not request.error for request in able)
-    assert good >= 0.99 * len(able)
-    assert max(gaps) < LONGEST_GAP
+    if is_timed:
+        good = sum(not request.error for request in able)
+        assert good >= 0.99 * len(able)
+        assert max(gaps) < LONGEST_GAP

@@ -3,7 +3,8 @@
 Clients keep sending requests throughout, and every request is expected to succeed. With three
 nodes, only one fails at a time. When five nodes are split in two, fallback nodes take the writes on
 both sides. After each fault is removed, the stored records of all owners must converge within a
-time limit.
+time limit. The untimed tests require only that clients are served during each fault, and that the
+owners converge with every acknowledged write.
 """
 
 import os
@@ -132,7 +133,12 @@ class Phase(NamedTuple):
 
 
 def run_fault(
-    cluster: NetworkCluster, fault: Fault, victim: str, wanted: Wanted, *probes: Probes
+    cluster: NetworkCluster,
+    fault: Fault,
+    victim: str,
+    wanted: Wanted,
+    *probes: Probes,
+    is_timed: bool,
 ) -> Phase:
     """Inject a fault for a while, remove it, and wait until all owners have converged.
 
@@ -142,7 +148,10 @@ def run_fault(
     """
     start = time.time()
     fault(cluster, victim)
+    injected = time.time()
     time.sleep(CUT_SECONDS if fault is split_in_two else FAULT_SECONDS)
+    for side in probes:
+        side.wait_until_served(injected)
     if fault is split_in_two:
         assert cluster.hints(), "no fallback node has stored a hint"
     fresh: Wanted = {}
@@ -152,7 +161,7 @@ def run_fault(
     remove_faults(cluster)
     alike = max(cluster.wait_until_alike(fresh, CONVERGENCE_TIMEOUT_SECONDS), healed)
     wanted |= fresh
-    cluster.wait_until_alike(wanted, HEAL_SECONDS)
+    cluster.wait_until_alike(wanted, HEAL_SECONDS if is_timed else CONVERGENCE_TIMEOUT_SECONDS)
     cluster.wait_until_caught_up()
     phase = Phase(f"{fault.__name__} {victim}".strip(), start, healed, alike)
     time.sleep(max(phase.end - time.time(), 0.0))
@@ -171,7 +180,7 @@ def check_phases(phases: list[Phase], probes: Probes) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_cluster_stays_available_and_converges_after_any_single_node_fault() -> None:
+def test_cluster_stays_available_and_converges_after_any_single_node_fault(is_timed: bool) -> None:
     with network_cluster(3) as cluster:
         wanted = cluster.fill(KEYS)
         cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)
@@ -179,12 +188,13 @@ def test_cluster_stays_available_and_converges_after_any_single_node_fault() -> 
             time.sleep(CALM_SECONDS)
             phases = []
             for fault, victim in FAULTS:
-                phases.append(run_fault(cluster, fault, victim, wanted, probes))
-        check_phases(phases, probes)
+                phases.append(run_fault(cluster, fault, victim, wanted, probes, is_timed=is_timed))
+        if is_timed:
+            check_phases(phases, probes)
 
 
 @pytest.mark.timeout(600)
-def test_both_sides_of_a_network_partition_stay_available_and_converge() -> None:
+def test_both_sides_of_a_network_partition_stay_available_and_converge(is_timed: bool) -> None:
     """Each side can write every key, if only as a hint for an owner on the other side."""
     with network_cluster(5) as cluster:
         wanted = cluster.fill(KEYS)
@@ -194,9 +204,10 @@ def test_both_sides_of_a_network_partition_stay_available_and_converge() -> None
             cluster.probing(OTHER_CLIENT, CLIENTS, sloppy=True) as far,
         ):
             time.sleep(CALM_SECONDS)
-            phase = run_fault(cluster, split_in_two, "", wanted, near, far)
-        check_phases([phase], near)
-        check_phases([phase], far)
+            phase = run_fault(cluster, split_in_two, "", wanted, near, far, is_timed=is_timed)
+        if is_timed:
+            check_phases([phase], near)
+            check_phases([phase], far)
 
 
 @pytest.mark.timeout(900)
@@ -223,11 +234,8 @@ def test_replacing_unreachable_nodes_during_a_network_partition_loses_no_write(
             wait_until(
                 lambda: int(cluster.ask("epoch")) > before, "no unreachable node was replaced"
             )
-            end = time.time()
+            for probes in (near, far):
+                probes.wait_until_served(start, {"put"})
             cluster.hosts.heal()
             wanted |= near.wanted() | far.wanted() | {key: [] for key, _ in seen}
-        for probes in (near, far):
-            assert any(
-                request.kind == "put" and not request.error for request in probes.during(start, end)
-            ), "no write has succeeded on one side"
         cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)

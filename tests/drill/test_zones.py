@@ -30,21 +30,21 @@ def read(cluster: NetworkCluster, zone: str, r: int) -> tuple[float, float]:
 
 
 @pytest.mark.timeout(300)
-def test_reads_stay_in_the_zone_of_the_client_while_the_local_replica_is_up() -> None:
+def test_reads_stay_in_the_zone_of_the_client_while_the_local_replica_is_up(is_timed: bool) -> None:
     with network_cluster(3, zones=ZONES) as cluster:
         cluster.wait_until_alike(cluster.fill(len(KEYS)), 60.0)
         cluster.hosts.set_apart(ONE_WAY_SECONDS, ["a", CLIENT], ["b", OTHER_CLIENT], ["c"])
         far, far_share = read(cluster, "", 1)
         near, near_share = read(cluster, "north", 1)
-        assert far > ROUND_TRIP_SECONDS > near
+        assert far > ROUND_TRIP_SECONDS
         assert far_share < near_share == 1.0
         # With r=2, a client without a zone pays for two cross-zone round trips (to the coordinator,
         # and from there to a second owner). A client that names its zone pays only for the second.
-        assert (
-            read(cluster, "", 2)[0]
-            > 2 * ROUND_TRIP_SECONDS
-            > read(cluster, "north", 2)[0]
-            > ROUND_TRIP_SECONDS
-        )
+        assert read(cluster, "", 2)[0] > 2 * ROUND_TRIP_SECONDS
+        near_quorum, _ = read(cluster, "north", 2)
+        assert near_quorum > ROUND_TRIP_SECONDS
+        if is_timed:
+            assert near < ROUND_TRIP_SECONDS
+            assert near_quorum < 2 * ROUND_TRIP_SECONDS
         cluster.processes["a"].kill()
         assert read(cluster, "north", 1)[1] == 0.0

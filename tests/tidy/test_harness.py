@@ -7,8 +7,6 @@ import threading
 import pytest
 from _pytest.outcomes import Failed, Skipped
 
-from kvorum.errors import CommandFailed
-from scripts import compiled, stages
 from tests.support import leaks, requirements
 
 
@@ -39,19 +37,3 @@ def test_missing_test_dependency_causes_a_skip_or_a_failure_in_strict_mode(
     monkeypatch.setenv("KVORUM_REQUIRE", "all")
     with pytest.raises(Failed, match="requires loop-mounts: there is none"):
         requirements.require("loop-mounts")
-
-
-def test_stage_fails_if_the_compiled_build_cannot_be_made(monkeypatch, tmp_path):
-    def fail():
-        raise CommandFailed("there is no compiler")
-
-    monkeypatch.setattr(compiled, "folder", fail)
-    assert not stages.run(stages.Stage("empty", compiled=True), tmp_path / "tally").passed
-
-
-@pytest.mark.long
-def test_stage_for_the_compiled_build_refuses_to_run_pure_python(monkeypatch, tmp_path, capfd):
-    monkeypatch.setattr(compiled, "folder", lambda: compiled.SOURCE)
-    stage = stages.Stage("frames", folders=("golden/test_frames.py",), compiled=True)
-    assert not stages.run(stage, tmp_path / "tally").passed
-    assert "PYTHONPATH" in capfd.readouterr().err

@@ -4,20 +4,19 @@ import subprocess
 import sys
 from itertools import product
 from pathlib import Path
-from threading import Event
 
 import pytest
 
-from scripts import stages as runner
-from scripts.stage_list import BENCHMARK_RUNS, INSTALL, OTHER_PYTHONS, STAGES, Tier
+from scripts import stage_list
+from scripts.stage_list import BENCHMARK_RUNS, OTHER_PYTHONS, STAGES, Tier
 
 TESTS = Path(__file__).parents[1]
-MARKS = ("long", "pure", "exhaustive")
+MARKS = ("long", "pure", "exhaustive", "speed")
 # The folders and files of which CI runs no test. Only repetitions and real time are valid reasons.
 NOT_IN_CI = {
     "repeats the first steps on another Python": [OTHER_PYTHONS],
     "measures for a period of real time": BENCHMARK_RUNS,
-    "asserts on elapsed time, under load": ["drill"],
+    "injects faults under load, for a period of real time": ["drill"],
     "waits in real time for a control plane": ["kubernetes"],
     "waits in real time for processes to start, fail, time out or catch up": [
         *(f"cluster/{folder}" for folder in ("admin", "dynamodb", "faults", "regions")),
@@ -78,34 +77,25 @@ def test_ci_leaves_out_no_simulation_but_further_seeds():
 
 
 def test_ci_runs_the_quick_stages_without_the_selection():
-    quick, ci = runner.stages_up_to(Tier.QUICK), runner.stages_up_to(Tier.CI)
+    quick, ci = stage_list.stages_of(Tier.QUICK, STAGES), stage_list.stages_of(Tier.CI, STAGES)
     assert {stage.name for stage in quick} < {stage.name for stage in ci}
-    assert all("scripts.quick_selection" in stage.pytest_options for stage in quick)
+    assert all("scripts.quick_selection" in one.pytest_options for one in quick if one.folders)
     assert not any("scripts.quick_selection" in stage.pytest_options for stage in ci)
 
 
-def test_ci_compiles_beside_the_first_stages_and_reports_every_failure(monkeypatch, capsys):
-    installing, tested, installed = Event(), Event(), Event()
+def test_gate_repeats_only_the_stage_of_ci_that_has_fewer_generated_examples():
+    ci, gate = stage_list.stages_of(Tier.CI, STAGES), stage_list.stages_of(Tier.ALL, STAGES)
+    assert [stage.name for stage in ci if stage not in gate] == ["unit"]
 
-    def fail(stage, tally, log=None):
-        if stage is INSTALL:
-            installing.set()
-            assert tested.wait(100)
-            installed.set()
-        elif stage.name == "unit":
-            assert installing.wait(100)
-            tested.set()
-        assert installed.is_set() or not stage.compiled
-        (log or sys.stdout).write(f"output of {stage.name}.")
-        return runner.Outcome(stage, 0, passed=False)
 
-    monkeypatch.setattr(runner, "run", fail)
-    monkeypatch.setattr(sys, "argv", ["stages", "--ci"])
-    assert runner.main() == 1
-    output = capsys.readouterr().out
-    names = [stage.name for stage in STAGES if stage.tier is not Tier.ALL]
-    assert all(f"output of {name}." in output for name in names)
-    assert output.count("FAILED") == len(names)
+def test_no_test_that_depends_on_speed_is_in_the_gate():
+    for path in set(TESTS.rglob("test_*.py")) - {Path(__file__)}:
+        text = path.read_text(encoding="utf-8")
+        if "is_timed" in text or "mark.speed" in text:
+            marks = dict.fromkeys(MARKS, True) | {"pure": "mark.pure" in text}
+            stages = stages_of(path.relative_to(TESTS))
+            tiers = [stage.tier for stage in stages if eval(stage.marks or "True", {}, marks)]
+            assert tiers == [Tier.SPEED], path
 
 
 @pytest.mark.long
@@ -114,7 +104,7 @@ def test_every_file_has_a_test_in_ci_or_a_reason():
     files = [path.relative_to(TESTS) for path in TESTS.rglob("test_*.py")]
     omitted = {file for file in files if any(one.tier is Tier.ALL for one in stages_of(file))}
     for stage in STAGES:
-        if stage.tier is not Tier.ALL:
+        if stage.tier in (Tier.QUICK, Tier.CI):
             omitted -= files_in(stage, sorted(omitted))
     excused = [path for paths in NOT_IN_CI.values() for path in paths]
     assert not {file for file in omitted if not any(map(file.is_relative_to, excused))}

@@ -81,7 +81,7 @@ def wrapped_cells(browser: Browser) -> list[str]:
     return texts
 
 
-def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
+def test_page_shows_node_statistics_and_reports_only_the_killed_node(is_timed: bool) -> None:
     with running_cluster(engine=ON_DISK, admin=True) as cluster, open_browser(1280, 900) as browser:
         with cluster.connect() as client:
             client.table("default").set_many({f"key {index}": b"book" for index in range(300)}, w=3)
@@ -106,7 +106,9 @@ def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
         browser.save_screenshot("three-nodes")
 
         cluster.processes["c"].kill()
-        assert browser.wait_for_text("[data-node=c] .pill", "unreachable") < SHOWN_WITHIN_SECONDS
+        seconds = browser.wait_for_text("[data-node=c] .pill", "unreachable")
+        if is_timed:
+            assert seconds < SHOWN_WITHIN_SECONDS
         wait_for_summary(browser, "Warning", "Node c is unreachable.")
         details = f"2 of 3 replicas available. {fault_tolerance_text(admin)}"
         browser.wait_for_text("#summary-details", details)
@@ -264,7 +266,9 @@ def test_hints_are_shown_until_they_are_delivered() -> None:
         assert browser.console_messages() == []
 
 
-def test_page_reports_when_its_own_node_is_down_and_recovers(cluster: RunningCluster) -> None:
+def test_page_reports_when_its_own_node_is_down_and_recovers(
+    cluster: RunningCluster, is_timed: bool
+) -> None:
     with open_browser(1100, 900) as browser:
 
         def wait_for_recovery() -> None:
@@ -274,7 +278,9 @@ def test_page_reports_when_its_own_node_is_down_and_recovers(cluster: RunningClu
         open_page(browser, cluster)
         wait_for_recovery()
         cluster.processes["a"].kill()
-        assert browser.wait_for_text("#poll-error", "Node a is unreachable.") < SHOWN_WITHIN_SECONDS
+        seconds = browser.wait_for_text("#poll-error", "Node a is unreachable.")
+        if is_timed:
+            assert seconds < SHOWN_WITHIN_SECONDS
         browser.wait_for_text("#health", "Unknown")
         browser.save_screenshot("own-node-down")
         assert browser.low_contrast_texts() == []

@@ -47,7 +47,7 @@ from tests.support.fakes.recording import RecordingHandler
 from tests.support.processes.cluster import ON_DISK, RunningCluster, running_cluster
 from tests.support.processes.raw_client import START, RawClient, client_hello, member_hello
 from tests.support.processes.resource_usage import resident_bytes
-from tests.support.waiting import Stopwatch
+from tests.support.waiting import Stopwatch, wait_for
 
 SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "20260401"))
 ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "200"))
@@ -134,8 +134,8 @@ ADMIN_CORPUS = [
 
 
 @contextmanager
-def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) -> Iterator[None]:
-    """Call ``once`` repeatedly in a thread, and assert that every call succeeds in time."""
+def good_client(once: Callable[[], None], is_timed: bool) -> Iterator[None]:
+    """Call ``once`` repeatedly in a thread, and assert that every call succeeds."""
     over = threading.Event()
     failures: list[str] = []
 
@@ -147,7 +147,7 @@ def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) 
             except Exception as error:
                 # An exception in a thread would otherwise go unnoticed.
                 failures.append(repr(error))
-            if watch.is_past(seconds):
+            if is_timed and watch.is_past(GOOD_CLIENT_SECONDS):
                 failures.append(f"it took {watch.seconds():.2f} s")
             over.wait(0.01)
 
@@ -273,7 +273,9 @@ def _real_batches(topology: Topology) -> list[bytes]:
 
 
 @contextmanager
-def expect_healthy_cluster(cluster: RunningCluster, has_impostor: bool = False) -> Iterator[None]:
+def expect_healthy_cluster(
+    cluster: RunningCluster, is_timed: bool, has_impostor: bool = False
+) -> Iterator[None]:
     """Assert that the nodes serve well-behaved clients during and after the block,
     without leaks.
     """
@@ -295,15 +297,18 @@ def expect_healthy_cluster(cluster: RunningCluster, has_impostor: bool = False) 
         expect_no_crash_or_leak(cluster),
         closing(connection),
         Client(addresses, only_given=True) as client,
-        good_client(partial(put_and_get, client, new_key)),
-        good_client(partial(put_and_get_over_http, connection, new_key, 2 if has_impostor else 0)),
+        good_client(partial(put_and_get, client, new_key), is_timed),
+        good_client(
+            partial(put_and_get_over_http, connection, new_key, 2 if has_impostor else 0), is_timed
+        ),
     ):
         yield
     for node_address in addresses:
         with Client(node_address, only_given=True) as client:
             watch = Stopwatch()
             client.table("default").update(afterwards, lambda values: b"still here")
-            assert watch.seconds() < AFTERWARDS_SECONDS
+            if is_timed:
+                assert watch.seconds() < AFTERWARDS_SECONDS
 
 
 def put_and_get(client: kvorum.Client, new_key: Callable[[], str]) -> None:
@@ -353,7 +358,7 @@ def advance_handshake(
     "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
 )
 def test_malformed_frames_do_not_affect_nodes_or_other_clients(
-    cluster: RunningCluster, impostor_cluster: RunningCluster, role: str
+    cluster: RunningCluster, impostor_cluster: RunningCluster, role: str, is_timed: bool
 ) -> None:
     """With a role, the frames follow a valid handshake. Some connections stay open
     until the end.
@@ -364,7 +369,7 @@ def test_malformed_frames_do_not_affect_nodes_or_other_clients(
     garbler = FrameGarbler(random, cluster.topology)
     targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
     left_open: list[RawClient] = []
-    with expect_healthy_cluster(cluster, cluster is impostor_cluster):
+    with expect_healthy_cluster(cluster, is_timed, cluster is impostor_cluster):
         for _ in range(ROUNDS):
             target = random.choice(targets)
             raw_client = RawClient(target.address)
@@ -411,16 +416,18 @@ class ImpostorMember(FakeNode):
 
 
 def test_malformed_responses_from_a_member_do_not_affect_other_nodes(
-    impostor_cluster: RunningCluster,
+    impostor_cluster: RunningCluster, is_timed: bool
 ) -> None:
     garbler = FrameGarbler(Random(f"{SEED} answers"), impostor_cluster.topology)
     with (
-        expect_healthy_cluster(impostor_cluster, True),
+        expect_healthy_cluster(impostor_cluster, is_timed, has_impostor=True),
         ImpostorMember(impostor_cluster, garbler) as member,
     ):
         watch = Stopwatch()
         while member.connections < ROUNDS // 6 and not watch.is_past(8.0):
             time.sleep(0.05)
+        if not is_timed:
+            wait_for("connections to the impostor", lambda: member.answered > 10)
     assert member.answered > 10
 
 
@@ -557,20 +564,20 @@ def send_header_floods(address: Address, refusal: bytes) -> None:
 
 @pytest.mark.parametrize(("port", "corpus"), [("http", CORPUS), ("admin", ADMIN_CORPUS)])
 def test_malformed_http_requests_do_not_affect_nodes_or_other_clients(
-    cluster: RunningCluster, port: str, corpus: list[bytes]
+    cluster: RunningCluster, port: str, corpus: list[bytes], is_timed: bool
 ) -> None:
-    with expect_healthy_cluster(cluster):
+    with expect_healthy_cluster(cluster, is_timed):
         send_garbage(address_of(cluster, "b", port), Random(SEED), corpus, ALLOWED)
 
 
-def test_smuggled_http_request_is_never_executed(cluster: RunningCluster) -> None:
+def test_smuggled_http_request_is_never_executed(cluster: RunningCluster, is_timed: bool) -> None:
     """Whatever stands around it, a second request hidden in the first one is not run."""
     address = address_of(cluster, "a")
     outer = b"PUT /tables/default/keys/outer HTTP/1.1\r\n" + HEAD
     hidden = (
         b"PUT /tables/default/keys/smuggled HTTP/1.1\r\n" + HEAD + b"Content-Length: 1\r\n\r\nx"
     )
-    with expect_healthy_cluster(cluster):
+    with expect_healthy_cluster(cluster, is_timed):
         send_smuggled(address, Random(f"{SEED} smuggling"), outer, hidden, ALLOWED)
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
     connection.request("GET", "/tables/default/keys/smuggled")
@@ -579,6 +586,8 @@ def test_smuggled_http_request_is_never_executed(cluster: RunningCluster) -> Non
     connection.close()
 
 
-def test_http_header_flood_is_rejected_with_status_431(patient_cluster: RunningCluster) -> None:
-    with expect_healthy_cluster(patient_cluster):
+def test_http_header_flood_is_rejected_with_status_431(
+    patient_cluster: RunningCluster, is_timed: bool
+) -> None:
+    with expect_healthy_cluster(patient_cluster, is_timed):
         send_header_floods(address_of(patient_cluster, "b"), b"HTTP/1.1 431 ")

@@ -58,6 +58,16 @@ class Probes(Program):
         self.look()
         return len(self.failed) < len(self.requests)
 
+    def wait_until_served(self, since: float, kinds: Iterable[str] = ("put", "get")) -> None:
+        """Wait for a successful request of each kind that began after a wall-clock time."""
+
+        def is_served() -> bool:
+            self.look()
+            later = (request for request in self.requests if request.began > since)
+            return {request.kind for request in later if not request.error} >= set(kinds)
+
+        wait_until(is_served, "the clients are not served", READY_SECONDS)
+
     def wanted(self) -> Wanted:
         """Return the expected values of the keys written so far.
 

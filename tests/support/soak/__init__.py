@@ -15,5 +15,6 @@ clocks, one fault at a time. The run fails if:
 Violations are printed at once. A folder in ``test-results`` gets the chart ``resources.svg``, and
 after a failure keeps the logs, the data and all calls (``history.jsonl``). ``MINUTES=N`` sets the
 duration. Growth is judged only in runs of at least 30 minutes. ``make test-all`` runs the test for
-one minute. The nodes get small buffers and caches, which fill during the first third of a run.
+one minute, and ``make test-speed`` for an hour. The nodes get small buffers and caches, which fill
+during the first third of a run.
 """

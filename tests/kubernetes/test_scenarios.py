@@ -1,4 +1,4 @@
-"""Scenarios that take too long for CI. pytest runs this file only if it is named explicitly."""
+"""Long scenarios, which run one at a time in a stage of their own."""
 
 import os
 import re
@@ -42,6 +42,7 @@ def heavy_reads(url: str) -> Iterator[None]:
         reader.result()
 
 
+@pytest.mark.speed  # The autoscaler follows the share of time in which the nodes are busy.
 def test_autoscaling_upgrade_and_drain_need_no_administrator(cluster: Installation) -> None:
     # Six nodes on a small machine cannot reach the default target, and the default delays are long.
     cluster.install(
