@@ -11,7 +11,8 @@ from kvorum.dynamodb.operations.streams.consumer_calls import ITERATOR_SECONDS
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb.availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb.history import DynamoHistory
-from kvorum.simulator.checks.dynamodb.leftovers import leftovers
+from kvorum.simulator.checks.dynamodb.interruptions import Interruptions
+from kvorum.simulator.checks.dynamodb.leftovers import leftovers, surplus_claims
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
@@ -38,7 +39,13 @@ from kvorum.simulator.workloads.dynamodb_sdk import (
 )
 from kvorum.simulator.workloads.dynamodb_tokens import TokenWorkload
 from kvorum.simulator.workloads.key_value import SimulatedClient
-from kvorum.simulator.workloads.stream_consumers import TRIMMED, StreamConsumer, excuse_trim
+from kvorum.simulator.workloads.stream_consumers import (
+    TRIMMED,
+    Record,
+    StreamConsumer,
+    excuse_trim,
+    record_of,
+)
 
 CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
 POLL_INTERVAL_US: Final = 300_000
@@ -56,6 +63,7 @@ class DynamoWorkload:
         self._world = world
         self._random = world.schedule.random_for("dynamodb")
         self.history = DynamoHistory(world.exemptions)
+        self._interruptions = Interruptions(world)
         self._tokens = TokenWorkload(world)
         self._keys = [f"{table}/k{key}" for table in TABLES for key in range(world.plan.keys)]
         self._indexes = ["by-tag", "by-version"]
@@ -64,7 +72,7 @@ class DynamoWorkload:
         self._iterator = ""
         self._sequence_number = ""  # The consumer's checkpoint.
         self._is_trimmed = False
-        self._received: list[str] = []  # The sequence numbers that the consumer has received.
+        self._received: list[Record] = []
         self._other_consumers: list[StreamConsumer] = []
 
     async def create_tables(self, sdk: Sdk) -> None:
@@ -86,8 +94,10 @@ class DynamoWorkload:
         await self._poll(sdk)  # Until its first response, such an iterator silently skips a trim.
 
     def _new_application(self, client: SimulatedClient, timeout: int = 0) -> Sdk:
-        self._applications.append(Sdk(self._world, client, timeout))
-        return self._applications[-1]
+        sdk = Sdk(self._world, client, timeout)
+        sdk.writes = self._interruptions.attempts
+        self._applications.append(sdk)
+        return sdk
 
     def start(self, client: SimulatedClient, work: PlannedWork) -> None:
         self._world.operations += 1
@@ -145,6 +155,7 @@ class DynamoWorkload:
                 await sdk.insist("ConfigureStorage", TableName=work.table, Limits=[[REQUESTS, 0]])
 
     async def _add_index(self, sdk: Sdk) -> None:
+        self._interruptions.index_requested_at = sdk.now()
         try:
             await sdk.insist(
                 "UpdateTable",
@@ -160,6 +171,7 @@ class DynamoWorkload:
             indexes = table["GlobalSecondaryIndexes"]
             self._indexes = [one["IndexName"] for one in indexes if one["IndexStatus"] == "ACTIVE"]
             await sdk.sleep(POLL_INTERVAL_US)
+        self._interruptions.index_active_at = sdk.now()
 
     # The stream.
 
@@ -189,7 +201,7 @@ class DynamoWorkload:
             if int(change["SequenceNumber"]) <= int(self._sequence_number or 0):
                 self._world.fail(f"stream: the sequence number of {change} does not increase")
             self._sequence_number = change["SequenceNumber"]
-            self._received.append(self._sequence_number)
+            self._received.append(record_of(change))
             images = log_of(change.get("OldImage")), log_of(change.get("NewImage"))
             self.history.changes.setdefault(change["Keys"]["id"]["S"], []).append(images)
         if page["IsAtEnd"]:
@@ -214,6 +226,7 @@ class DynamoWorkload:
     def run(self) -> None:
         """Run the planned calls and faults, heal the cluster, and check the history."""
         world, schedule = self._world, self._world.schedule
+        self._interruptions.watch()
         consumer = self._new_application(world.add_client(True), POLL_TIMEOUT_US)
         consumer.start(self._consume(consumer))
         # The first of the other consumers starts only after the faults.
@@ -263,17 +276,15 @@ class DynamoWorkload:
 
     async def _read_final_state(self, sdk: Sdk) -> None:
         world, history = self._world, self.history
+        sdk.writes = self._interruptions.attempts
         calls = RecordedCalls(sdk, history, self._random)
         await self._remove_limits(sdk)  # A delayed attempt may have set one again.
         await self._tokens.check_all_expire(sdk, self._random)
-        is_undisturbed = (
-            not world.fault_injected
-            and not world.is_crowded
-            # A write that does not know of a new index yet cannot release the item's entry there.
-            and "added" not in self._indexes
-            and not any(world.counts[f"dynamodb {error}"] for error in UNCERTAIN)
-        )
-        if not is_undisturbed:
+        needs_cleanup = self._interruptions.are_leftovers_possible
+        if needs_cleanup:
+            # The cleanup below would also hide what the other calls have left.
+            for problem in surplus_claims(world, self._interruptions):
+                world.fail(problem)
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
             await self._age_claims(sdk)
@@ -289,15 +300,15 @@ class DynamoWorkload:
             empty_polls = 0 if await self._poll(sdk) else empty_polls + 1
             await sdk.sleep(POLL_INTERVAL_US if empty_polls else 0)
         for other in self._other_consumers:
-            await other.finish(sdk, self._received)
+            await other.finish(sdk, self._received, not self._is_trimmed)
         history.is_stream_complete = not self._is_trimmed
         world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
-        if not is_undisturbed:
+        if needs_cleanup:
             # A late join can interrupt the updates above.
             await self._set_clocks_ahead(sdk, 4 * CLAIM_ABANDONED_AFTER.us)
         await self._query_indexes(calls)
         await until_done(partial(self._tokens.verify, sdk, self._random, "Query"))
-        items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
-        for problem in [*history.problems(), *leftovers(world, {INDEXED: items}, is_undisturbed)]:
+        items = {key for key, log in history.final.items() if key.startswith(INDEXED) and log}
+        for problem in [*history.problems(), *leftovers(world, items, self._interruptions)]:
             world.fail(problem)
         await check_catalog_outage(world, sdk, STREAMED)

@@ -7,6 +7,7 @@ import msgspec
 
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError
+from kvorum.simulator.checks.dynamodb.interruptions import WriteAttempt, written_items
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
@@ -22,6 +23,7 @@ UNCERTAIN: Final = (NO_RESPONSE, "InternalServerError", "ServiceUnavailable")
 RETRIED: Final = (*UNCERTAIN, "ThrottlingException", "ProvisionedThroughputExceededException")
 UNPROCESSED: Final = {"BatchGetItem": "UnprocessedKeys", "BatchWriteItem": "UnprocessedItems"}
 SCRIPT_TIMEOUT_US: Final = 300 * SECOND
+ITEM_WRITES: Final = "dynamodb attempts to write an item"  # A key of ``World.counts``.
 
 
 class CallFailed(Exception):
@@ -42,6 +44,7 @@ class Sdk(CoroutineClient):
         self._world = world
         self._random = world.schedule.random_for("sdk")
         self.members: list[int] = []  # If not empty, only these members are called.
+        self.writes: list[WriteAttempt] | None = None  # If it is set, the attempts are added to it.
         self.progress = world.new_progress(self._attempt_timeout)
 
     async def call(self, operation: str, **request: Any) -> Any:
@@ -50,7 +53,11 @@ class Sdk(CoroutineClient):
         body, call_id = msgspec.json.encode(request), self.draw_id().hex()
         is_uncertain = False
         for attempt in range(1, ATTEMPTS + 1):
+            write = self._note_write(operation, request)
             error, document = await self._attempt(DynamoQuery(0, operation, body, call_id, attempt))
+            if write is not None:
+                write.ended = self.now()
+                write.is_certain = error not in UNCERTAIN and not document.get("UnprocessedItems")
             world.schedule.note(f"{operation} {call_id}, attempt {attempt}: {error or 'ok'}")
             world.count(f"dynamodb {error or 'ok'}")
             if not error:
@@ -65,6 +72,13 @@ class Sdk(CoroutineClient):
                 break
             await self.sleep(self._random.randrange(FIRST_BACKOFF_US << attempt))
         raise CallFailed(error, document, is_uncertain)
+
+    def _note_write(self, operation: str, request: dict[str, Any]) -> WriteAttempt | None:
+        if self.writes is None or not (items := written_items(operation, request)):
+            return None
+        self.writes.append(WriteAttempt(items, request.get("ClientRequestToken", ""), self.now()))
+        self._world.counts[ITEM_WRITES] += len(items)
+        return self.writes[-1]
 
     async def insist(self, operation: str, **request: Any) -> Any:
         """Repeat a call that is safe to repeat for as long as its errors are temporary."""

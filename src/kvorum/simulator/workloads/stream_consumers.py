@@ -4,28 +4,52 @@ They start late, read at different speeds, pause until the end, and return to ol
 handle a trim like the KCL, which starts over only if GetShardIterator reports it.
 """
 
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from kvorum.base.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.dynamodb_calls import STREAMED
-from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
+from kvorum.simulator.workloads.dynamodb_sdk import ITEM_WRITES, CallFailed, Sdk
 
 TRIMMED: Final = "TrimmedDataAccessException"
-# An upper bound on the Raft entries that one successful call leaves on a node.
-CALL_BYTES_MAX: Final = 4_000
+# An upper bound on the Raft entries that one attempt to write one item leaves on a node.
+WRITE_BYTES_MAX: Final = 4_000
+SETUP_WRITES: Final = 10  # The descriptions of the tables take as much space as this many writes.
 # The logs can be trimmed between two calls, but not this many times in a row.
 FRUITLESS_RESTARTS_MAX: Final = 5
 PAUSES_US: Final = (SECOND // 10, SECOND, 3 * SECOND)
 
 
+class Record(NamedTuple):
+    """What identifies a record of the stream."""
+
+    sequence_number: str
+    item: str
+
+
+def record_of(change: dict[str, Any]) -> Record:
+    return Record(change["SequenceNumber"], change["Keys"]["id"]["S"])
+
+
 def excuse_trim(world: World) -> bool:
     """Exempt the stream and return True if it may have exceeded the limits on stored changes."""
-    may_exceed = CALL_BYTES_MAX * world.counts["dynamodb ok"] > RETAINED_CHANGES_BYTES.value
+    may_exceed = (
+        WRITE_BYTES_MAX * (SETUP_WRITES + world.counts[ITEM_WRITES]) > RETAINED_CHANGES_BYTES.value
+    )
     may_exceed |= world.expiry.may_be_older(0, RETENTION_US.value)
     return world.exemptions.use(Exemption.TRIMMED_CHANGES.when(may_exceed), STREAMED)
+
+
+def differs_only_by_trim(received: list[Record], expected: list[Record], is_whole: bool) -> bool:
+    """A consumer that starts after a trim lacks the oldest records of an item, but no later one."""
+    for item in {record.item for record in received}:
+        own, others = ([one for one in each if one.item == item] for each in (received, expected))
+        known = [one for one in own if is_whole or one in others]
+        if not known == own[: len(known)] == others[len(others) - len(known) :]:
+            return False
+    return True
 
 
 class StreamConsumer:
@@ -37,7 +61,7 @@ class StreamConsumer:
         self._shard = shard
         self._iterator = ""
         self._fruitless_restarts = 0
-        self._received: list[str] = []  # The sequence numbers up to its current position.
+        self._received: list[Record] = []  # The records up to its current position.
 
     async def run(self, sdk: Sdk) -> None:
         """Read during a random part of the time in which faults are injected."""
@@ -50,12 +74,17 @@ class StreamConsumer:
             await self._poll(sdk, random.choice((1, 3, 1000)))
             await sdk.sleep(pause)
 
-    async def finish(self, sdk: Sdk, expected: list[str]) -> None:
-        """Read the rest. ``expected`` has the sequence numbers of all records of the stream."""
+    async def finish(self, sdk: Sdk, expected: list[Record], is_whole: bool) -> None:
+        """Read the rest. ``expected`` has the records that another consumer has received.
+
+        They are all records of the stream if ``is_whole``, and otherwise only its first ones.
+        """
         self._rewind()
         while await self._poll(sdk, 1000):
             await sdk.sleep(PAUSES_US[0])
-        if self._received != expected and not excuse_trim(self._world):
+        if self._received != expected and not (
+            differs_only_by_trim(self._received, expected, is_whole) and excuse_trim(self._world)
+        ):
             self._world.fail(
                 f"stream: a consumer got no error, but its {len(self._received)} records differ "
                 f"from the {len(expected)} that another consumer received"
@@ -75,14 +104,14 @@ class StreamConsumer:
         except CallFailed as failure:
             return self._recover(failure)
         self._iterator, self._fruitless_restarts = page["NextShardIterator"], 0
-        self._received += [record["dynamodb"]["SequenceNumber"] for record in page["Records"]]
+        self._received += [record_of(record["dynamodb"]) for record in page["Records"]]
         return not page["IsAtEnd"]
 
     async def _seek(self, sdk: Sdk) -> str:
         start = {"ShardIteratorType": "TRIM_HORIZON"}
         if self._received:
             start = {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER"}
-            start["SequenceNumber"] = self._received[-1]
+            start["SequenceNumber"] = self._received[-1].sequence_number
         return str((await sdk.insist("GetShardIterator", **self._shard, **start))["ShardIterator"])
 
     def _recover(self, failure: CallFailed) -> bool:

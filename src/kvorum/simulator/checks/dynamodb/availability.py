@@ -62,7 +62,6 @@ async def check_catalog_outage(world: World, sdk: Sdk, table: str) -> None:
     if not keys:
         return
     world.count("dynamodb catalog outages")
-    world.fault_injected = True
     for member in dead:
         world.machines[member].kill()
     await sdk.sleep(DESCRIPTION_CACHE.us)
