@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from kvorum.model.quorum import Durability
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import CUTS, MILLISECOND, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import REGION_DELAYS_MS, REGIONS, draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
@@ -78,6 +79,7 @@ def draw_frozen_leader(seed: int) -> Plan:
     if plan.dynamodb:
         # A transaction is left out, because its locks outlast the freeze of its coordinator.
         kinds, tables = ["get", "update", "replace", "job", "query", "batch_get"], list(TABLES)
+        plan.avoid(Exemption.INTERRUPTED_CALL)
     else:
         kinds, tables = ["get", "blind", "update"], ["seats"]
         plan.tables += (TablePlan("seats", 2, 2, Durability.QUORUM, atomic=True),)
@@ -133,6 +135,7 @@ def draw_home(seed: int) -> Plan:
     size = random.choice((1, 2, 3, 3, 3))
     plan.members, plan.n, plan.regions = 2 * size, min(plan.n, size), REGIONS
     plan.distances = (Distance(*REGIONS, random.choice(REGION_DELAYS_MS) * MILLISECOND),)
+    plan.avoid(Exemption.MEMORY_ENGINE.when(bool(plan.volatile)))
     plan.zones, plan.volatile = (), ()
     plan.tables = tuple(
         replace(table, r=min(table.r, plan.n), w=min(table.w, plan.n)) for table in plan.tables
@@ -230,6 +233,7 @@ def draw_slow_links(seed: int) -> Plan:
     # Clients that gave up after a second would also fill the links with abandoned responses.
     config = msgspec.structs.replace(plan.config, request_timeout_ms=3_000)
     plan = replace(plan, config=config, client_timeout=max(plan.client_timeout, 2 * SECOND))
+    plan.avoid(Exemption.OVERLOAD)
     # The siblings of all blind puts pile up in few keys, whose records would exceed the links.
     value_bytes = 25_000 * min(plan.keys, 4) // 4
     return replace(plan, bandwidth=2_000_000, value_bytes=value_bytes, work=plan.work[::4])

@@ -16,6 +16,9 @@ A check that is skipped because the checker cannot observe the facts needs no en
 An exemption is as narrow as its cause. For example, restoring a disk image excuses only the atomic
 keys of that node's partitions, and not their history before the restore. A request that fails
 during a fault counts as a use, but its key is still fully checked.
+
+A generator or a fault that leaves something out, because the checks would fail with it, *avoids* an
+exemption. That hides as much as a use does, so a run counts it too (``Plan.avoided``).
 """
 
 from collections import Counter
@@ -273,9 +276,9 @@ class Exemption(Enum):
 
     # Known faults.
 
-    # A row that a bare engine hides in the engine tests. In simulations, a wrong hint or Raft log
-    # entry that neither a scrub nor a restart has found, or a wrong record on a node whose stored
-    # Merkle leaves were damaged too.
+    # A row that a fault has struck in an engine without checksums, until it is rewritten or found.
+    # In simulations, it must be a Raft log entry that nobody has read, or a record on a node whose
+    # stored Merkle leaves were damaged too.
     UNNOTICED_DAMAGE = KnownFault(
         "an engine without page checksums can hide a row",
         "limitations.md#after-several-faults-at-once",
@@ -307,24 +310,32 @@ class Exemption(Enum):
         """The exemption's name in reports."""
         return self.name.lower()
 
+    @property
+    def avoided_label(self) -> str:
+        return f"{self.label}, avoided by a milder plan"
+
     def when(self, applies: bool) -> "Exemption | None":
         return self if applies else None
 
 
 def describe_uses(uses: Counter[str]) -> list[str]:
-    """Return a line for each exemption that was used, given the numbers of uses by label."""
+    """Return a line for each exemption that was used or avoided, given its counts by label."""
     return [
-        f"{uses[one.label]:>8} {one.label} ({one.kind}: {one.explanation})"
+        f"{uses[label]:>8} {label} ({one.kind}: {one.explanation})"
         for one in Exemption
-        if uses[one.label]
+        for label in (one.label, one.avoided_label)
+        if uses[label]
     ]
 
 
 class ExemptionLog:
     """The exemptions that one run has used, and the keys that have needed none."""
 
-    def __init__(self) -> None:
-        self.uses: Counter[str] = Counter()  # By label.
+    def __init__(self, avoided: tuple[str, ...] = ()) -> None:
+        """``avoided`` has the labels of the exemptions that the plan's generator has avoided."""
+        self.uses = Counter(
+            Exemption[label.upper()].avoided_label for label in avoided
+        )  # By label.
         self.keys: set[str] = set()  # All keys of the workloads, each as ``table/key``.
         self._excused: set[str] = set()
 
@@ -335,6 +346,10 @@ class ExemptionLog:
         self.uses[exemption.label] += 1
         self._excused.update(subjects)
         return True
+
+    def avoid(self, exemption: Exemption) -> None:
+        """Record that a fault was made milder, because it could have needed an exemption."""
+        self.uses[exemption.avoided_label] = 1  # Reports count such runs.
 
     @property
     def fully_checked_keys(self) -> int:

@@ -124,7 +124,7 @@ class World:
         self._until = until
         self.schedule = Schedule(plan.seed, trace)
         self.failures: list[str] = []
-        self.exemptions = ExemptionLog()
+        self.exemptions = ExemptionLog(plan.avoided)
         self.ledger = Ledger()
         self.data_loss = DataLoss(self)
         self.counts: Counter[str] = Counter()

@@ -78,13 +78,18 @@ def test_fixed_fault_that_the_limitations_page_still_lists_is_detected() -> None
     assert fixed.quotation in item
 
 
+def exemptions_used_in(file: Path) -> set[str]:
+    """Return the names of the exemptions that a file can excuse something with, not only avoid."""
+    text = "" if file.parent.name == "plans" else file.read_text(encoding="utf-8")
+    return set(re.findall(r"(?<!avoid\()Exemption\.([A-Z_]+)", text))
+
+
 def test_every_exemption_is_needed_by_some_checker() -> None:
     files = list((ROOT / "src" / "kvorum" / "simulator").rglob("*.py"))
     files += (ROOT / "tests" / "support").rglob("*.py")
     files += (ROOT / "tests" / "simulation" / "replication").rglob("*.py")
     files.append(ROOT / "tests" / "conformance" / "test_engine_faults.py")
-    source = "".join(file.read_text(encoding="utf-8") for file in files)
-    assert set(re.findall(r"Exemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
+    assert set().union(*map(exemptions_used_in, files)) == set(Exemption.__members__)
 
 
 def test_api_model_names_only_existing_exemptions() -> None:

@@ -1,6 +1,5 @@
 """All checkers learn of lost data from one ledger, which excuses no more than was lost."""
 
-import re
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from kvorum.simulator.runtime.ledger import BUFFERED, SYNCED, WRITTEN, Cause
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace import Trace
+from tests.simulation.simulator.test_exemptions import exemptions_used_in
 
 
 def started_world(volatile=()):
@@ -36,10 +36,7 @@ def key_of(world):
 
 def test_only_one_module_of_the_simulator_names_the_exemptions_for_lost_data():
     sources = Path(kvorum.simulator.__file__).parent.rglob("*.py")
-    named = {
-        file: set(re.findall(r"Exemption\.([A-Z_]+)", file.read_text(encoding="utf-8")))
-        for file in sources
-    }
+    named = {file: exemptions_used_in(file) for file in sources}
     # An older placement is also a violation in itself, without any loss.
     losses = named.pop(Path(data_loss.__file__)) - {"OLDER_PLACEMENT"}
     assert "LOST_REPLICAS" in losses

@@ -382,9 +382,10 @@ def _show_one(result: Result, trace: bool) -> None:
 
 def _show_exemptions(stats: RunStats) -> None:
     rows = [
-        [one.label, str(stats.exemptions[one.label]), one.link, one.kind]
+        [label, str(stats.exemptions[label]), one.link, one.kind]
         for one in Exemption
-        if stats.exemptions[one.label]
+        for label in (one.label, one.avoided_label)
+        if stats.exemptions[label]
     ]
     if rows:
         out.table(["exemption", ">uses", "manual", "kind"], rows)
@@ -402,6 +403,7 @@ def _figures(stats: RunStats) -> dict[str, Any]:
         "fault_points": stats.points,
         "counters": stats.counters,
         "exemptions": {one.label: stats.exemptions[one.label] for one in Exemption},
+        "avoided_exemptions": {one.label: stats.exemptions[one.avoided_label] for one in Exemption},
         "exemption_kinds": {one.label: one.kind for one in Exemption},
         "keys": stats.keys,
         "fully_checked_keys": stats.fully_checked_keys,

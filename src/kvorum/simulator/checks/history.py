@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING
 
 from kvorum.base.overrides import override
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key, table_id_of
-from kvorum.model.keyspace import KEY_SUMMARY, SPACE_GENERATIONS
+from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
 from kvorum.model.records.merge import dot_set_of, lacks_data, values_by_dot
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import ReplicaRole
+from kvorum.simulator.checks.disks.damage import has_unprovable_row
 from kvorum.simulator.checks.disks.dead_ranges import DeadRangeChecker
 from kvorum.simulator.checks.key_history import (
     REFUSED,
@@ -33,7 +34,6 @@ from kvorum.simulator.checks.requests.outcomes import OutcomeObserver
 from kvorum.simulator.checks.requests.write_order import WriteOrderChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.ledger import STORE, SYNCED, Cause, Loss
-from kvorum.storage.summary import BEYOND_SUMMARY
 from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
@@ -113,10 +113,12 @@ class History(OutcomeObserver):
                 atomic.on_record(process, key, stored)
             elif key[0] == 1:
                 old, is_misled = self._replaced_row(process, key), process.may_misread(key)
+                is_unprovable = is_misled and has_unprovable_row(process, key)
                 put(key, stored)
                 before = record_of(old) if old else b""
                 if is_misled:
-                    check = partial(self._on_misled_write, process, key, before, record_of(stored))
+                    on_write = self._on_unprovable_write if is_unprovable else self._on_record
+                    check = partial(on_write, process, key, before, record_of(stored))
                     process.unchecked_writes.setdefault(key, []).append(check)
                 else:
                     self._on_record(process, key, before, record_of(stored))
@@ -474,17 +476,15 @@ class History(OutcomeObserver):
             return None
         return old
 
-    def _on_misled_write(self, process: "Process", key: bytes, old: bytes, record: bytes) -> None:
-        """Check a write that rests on a wrong row, which the node has not noticed.
-
-        A node that has lost its stored Merkle leaves too computes them from the wrong row, and so
-        has no evidence against it.
-        """
+    def _on_unprovable_write(
+        self, process: "Process", key: bytes, old: bytes, record: bytes
+    ) -> None:
+        """Check a write that rests on a wrong row, against which the node has no evidence."""
         if old and not supersedes(record, old):
-            lacks_leaves = process.machine.has_damaged(KEY_SUMMARY, BEYOND_SUMMARY)
-            if self._world.exemptions.use(Exemption.UNNOTICED_DAMAGE.when(lacks_leaves)):
-                process.machine.note_lost_record(key)
-                old = b""
+            name = self.keys[key].versions[0].write.name
+            self._world.exemptions.use(Exemption.UNNOTICED_DAMAGE, name)
+            process.machine.note_lost_record(key)
+            old = b""
         self._on_record(process, key, old, record)
 
     def _on_record(

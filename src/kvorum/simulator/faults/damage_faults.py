@@ -13,6 +13,7 @@ from kvorum.base.thresholds import CHECKED_ROWS_PER_SECOND
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.quorum import Resolution
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.runtime.engine import SimulatedEngine, key_of_place
 from kvorum.simulator.runtime.ledger import Cause
@@ -48,6 +49,7 @@ def _choose_rows(machine: Machine, keys: list[bytes], random: Random) -> list[by
     records = [key for key in keys if key.startswith(SPACE_RECORDS)]
     if not (machine.world.plan.checksummed or CHECKED_ROWS_PER_SECOND.value):
         # Without read checks, as under heavy load, only atomic tables are protected at once.
+        machine.world.exemptions.avoid(Exemption.UNNOTICED_DAMAGE)
         atomic = {
             table.id
             for other in machine.world.all_machines.values()
@@ -103,7 +105,10 @@ def lost_log_end(machine: Machine, engine: SimulatedEngine, random: Random) -> s
     power_losses = machine.world.ledger.losses(
         machine, since=machine.started_at, causes=Cause.POWER_LOSS
     )
-    if machine.process is not None or not names or power_losses:
+    if machine.process is not None or not names:
+        return ""
+    if power_losses:
+        machine.world.exemptions.avoid(Exemption.ROLLED_BACK_VOTER)
         return ""
     size = random.randrange(disk.size(names[-1]) + 1) if random.random() < 0.8 else 0
     if size:

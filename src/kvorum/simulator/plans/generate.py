@@ -248,9 +248,7 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
         "clock_step": (random.randint(-allowed, allowed),),
         "clock_far_off": (random.randint(-FAR_OFF_SKEW_US, FAR_OFF_SKEW_US),),
         "reset": (1, 2, 3, 4),
-        # Random simulations never restore the disk image of a cleanly stopped node, and only
-        # scripted tests do. Such a rollback can be detected only by peers that saw the node's later
-        # starts, and random faults could destroy the disks of all those peers.
+        # ``generate_stopped_snapshots.py`` chooses other amounts when all faults are known.
         "rolled_back_disk": (0, 0, 0),
         "rot": (1, 2, 3),
         "stalls": (2, 5, 10),

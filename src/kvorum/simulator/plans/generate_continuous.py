@@ -13,6 +13,7 @@ from msgspec import structs
 
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.backup.restore_points import ITEM_TABLES, TABLES
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import SEED_RANGE, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
@@ -50,6 +51,8 @@ def draw_continuous(seed: int) -> Plan:
     default = plan.tables[0]
     if default.durability is Durability.NONE:
         default = replace(default, durability=Durability.ONE)
+        plan.avoid(Exemption.BACKUP_BELOW_QUORUM)
+    plan.avoid(Exemption.MEMORY_ENGINE.when(bool(plan.volatile)))
     tables = [*random.sample(list(TABLES), 3), "default", ITEM_TABLES[0]]
     work = []
     for at in sorted(random.randrange(DURATION_US) for _ in range(OPERATIONS)):

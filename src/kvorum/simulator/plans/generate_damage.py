@@ -5,11 +5,13 @@ from random import Random
 from typing import Final
 
 from kvorum.base.thresholds import CHECKED_LEAF_ROWS
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import OUTSIDE, draw_fault
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.plan import Plan
 
-DAMAGE: Final = ("hidden_rows", "old_rows", "unreadable_range", "lost_log_end")
+WRONG_ROWS: Final = ("hidden_rows", "old_rows")
+DAMAGE: Final = (*WRONG_ROWS, "unreadable_range", "lost_log_end")
 WEIGHTS: Final = (3, 3, 1, 2)
 BAD_DISK_SHARE: Final = 0.4  # Of the plans that can tolerate the loss of a machine.
 UNLIMITED_LEAF_ROWS: Final = 1024
@@ -42,12 +44,14 @@ def with_bad_disk(plan: Plan) -> Plan:
         )
         for kind in random.choices(DAMAGE, WEIGHTS, k=random.randint(1, 4))
     ]
-    # Damage that this limit leaves to the scrub may give wrong results in ordinary tables.
-    raised = {} if plan.checksummed else {CHECKED_LEAF_ROWS.name: UNLIMITED_LEAF_ROWS}
-    return replace(
+    plan = replace(
         plan,
         faults=tuple(sorted((*plan.faults, *damage), key=lambda fault: fault.at)),
         # Only rows that have been flushed can be damaged.
         freeze_bytes=min(plan.freeze_bytes, random.choice((2_000, 8_000))),
-        thresholds=plan.thresholds | raised,
     )
+    if not plan.checksummed and any(fault.kind in WRONG_ROWS for fault in damage):
+        # Damage that this limit leaves to the scrub may give wrong results in ordinary tables.
+        plan.thresholds = plan.thresholds | {CHECKED_LEAF_ROWS.name: UNLIMITED_LEAF_ROWS}
+        plan.avoid(Exemption.UNNOTICED_DAMAGE)
+    return plan

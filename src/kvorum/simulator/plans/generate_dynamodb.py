@@ -2,6 +2,7 @@
 
 The cluster and the faults come from ``draw_plan`` or ``draw_regions``. Faults after which atomic
 tables promise nothing are left out: a rolled-back disk, and the loss of several disks or a region.
+The plan records that as avoided exemptions.
 """
 
 from dataclasses import replace
@@ -11,7 +12,8 @@ from typing import Final
 from msgspec import structs
 
 from kvorum.base.config import NodeConfig
-from kvorum.simulator.plans.generate import INSIDE, SEED_RANGE, draw_fault, draw_plan
+from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.plans.generate import INSIDE, OUTSIDE, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.generate_thresholds import with_small_logs
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
@@ -29,7 +31,14 @@ OPERATIONS: Final = 60
 # Each node's space for changes. With the larger limit, only unreadable changes are discarded.
 RETAINED_BYTES: Final = (10_000, *[3_000_000] * 5)
 FAULTS: Final = (*INSIDE, "join", "leave", "cut_regions", "power_loss_of_region")
-DISK_LOSSES: Final = ("wiped_disk", "flipped_bit")
+DISK_LOSSES: Final = ("wiped_disk", "flipped_bit", "rot")
+# The other faults, and the exemptions that the checkers of this workload would need for them.
+LEFT_OUT: Final = {
+    **dict.fromkeys((*DISK_LOSSES, "wiped_region"), Exemption.LOST_REPLICAS),
+    **dict.fromkeys(("lose_region", "give_up_region", "leave_region"), Exemption.FAILOVER),
+    "rolled_back_disk": Exemption.ROLLED_BACK_VOTER,
+    "clock_far_off": Exemption.UNCORRECTABLE_CLOCKS,
+}
 # The kinds of operations, and their weights.
 MIX: Final = {
     "get": 2, "update": 6, "replace": 2, "job": 2, "transact": 4, "snapshot": 2, "batch_get": 1,
@@ -58,10 +67,16 @@ def draw_dynamodb(seed: int) -> Plan:
         work.append(PlannedWork(at, 1, "limit", table, dice=dice))
     if random.random() < CALM_SHARE:
         faults, plan.points = [], ()
+    else:
+        for fault in plan.faults:
+            if fault not in faults and fault.kind != "move_home":  # That one is drawn again.
+                plan.avoid(LEFT_OUT[fault.kind])
+    plan.avoid(Exemption.MEMORY_ENGINE.when(bool(plan.volatile)))
     plan = replace(
         plan,
         seed=seed,
         dynamodb=True,
+        inside=not any(fault.kind in OUTSIDE for fault in faults),
         tables=plan.tables[:1],
         volatile=(),
         only_given=False,

@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec import structs
 
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import LOG_LOSSES, draw_regions
 from kvorum.simulator.plans.generate_thresholds import with_small_logs
@@ -28,10 +29,12 @@ def draw_feeds(seed: int) -> Plan:
     plan = draw_regions(seed) if random.random() < REGIONS_SHARE else draw_plan(seed)
     plan.feeds = True
     plan.config = structs.replace(plan.config, retry_window_ms=RETRY_WINDOW_MS)
-    keeps_regions = not any(fault.kind in LOG_LOSSES for fault in plan.faults)
-    if plan.regions and keeps_regions and random.random() < PROMOTION_SHARE:
+    if any(fault.kind in LOG_LOSSES for fault in plan.faults):
+        plan.avoid(Exemption.FAILOVER.when(random.random() < PROMOTION_SHARE))
+    elif plan.regions and random.random() < PROMOTION_SHARE:
         faults = (*plan.faults, draw_fault(plan, random, "move_home"))
         plan.faults = tuple(sorted(faults, key=lambda fault: fault.at))
     # The consumer of the plan's own atomic table expects no discarded changes.
     has_atomic_table = any(table.atomic for table in plan.tables)
+    plan.avoid(Exemption.TRIMMED_CHANGES.when(has_atomic_table))
     return with_small_logs(plan, (0,) if has_atomic_table else RETAINED_BYTES)

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import structs
 
 from kvorum.model.quorum import Durability
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import (
     LARGE_CLUSTER_SIZES,
     MILLISECOND,
@@ -62,6 +63,7 @@ def draw_regions(seed: int) -> Plan:
     plan.founds_region = random.random() < FOUNDING_SHARE
     plan.regions = FOUNDED if plan.founds_region else REGIONS
     plan.distances = (Distance(*plan.regions, random.choice(REGION_DELAYS_MS) * MILLISECOND),)
+    plan.avoid(Exemption.MEMORY_ENGINE.when(bool(plan.volatile)))
     plan.zones, plan.volatile = (), ()
     plan.members = size if plan.founds_region else 2 * size
     plan.n = min(plan.n, size)
@@ -88,14 +90,19 @@ def draw_regions(seed: int) -> Plan:
         # disk. Leave out the faults that destroy disks, because the operator would have to repeat
         # the declaration if that disk were destroyed.
         if plan.n == 1 or plan.founds_region:
-            faults = [item for item in faults if item.kind not in DISK_LOSSES]
+            kept = [item for item in faults if item.kind not in DISK_LOSSES]
+            plan.avoid(Exemption.LOST_METADATA.when(kept != faults))
+            faults = kept
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))
         faults.append(
             replace(draw_fault(plan, random, kind), duration=random.choice(ISOLATION_DURATIONS_US))
         )
     atomic = Random(f"{seed}/regions/atomic")
     share = ATOMIC_SHARE_ADDED if plan.founds_region else ATOMIC_SHARE
-    if atomic.random() < share and not any(fault.kind in LOG_LOSSES for fault in faults):
+    wants_atomic_table = atomic.random() < share
+    if any(fault.kind in LOG_LOSSES for fault in faults):
+        plan.avoid(Exemption.FAILOVER.when(wants_atomic_table))
+    elif wants_atomic_table:
         add_atomic_table(plan, atomic)
         if atomic.random() < 0.3:
             at = atomic.randrange(plan.duration // 2, plan.duration)

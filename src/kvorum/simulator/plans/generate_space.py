@@ -16,8 +16,7 @@ FILL_US: Final = 10 * SECOND
 DURATION_US: Final = 32 * SECOND
 # For each table. With their hints and Raft logs, they must fit into the margin of a repair.
 LATE_PUTS: Final = 4
-# A clean shutdown is left out, because its checkpoint does not scale down with these disks.
-FAULTS: Final = ("kill", "kill_all", "power_loss", "pause", "isolate", "slow_disk")
+FAULTS: Final = ("kill", "kill_all", "power_loss", "clean_restart", "pause", "isolate", "slow_disk")
 TABLES: Final = (
     TablePlan("default", 2, 2, Durability.QUORUM),
     TablePlan("seats", 2, 2, Durability.QUORUM, atomic=True),

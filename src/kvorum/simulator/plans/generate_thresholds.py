@@ -14,6 +14,7 @@ from kvorum.base.thresholds import (
     RETENTION_US,
     THRESHOLDS,
 )
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import Plan, PlannedFault
 
 # Each plan lowers one of these shares of the thresholds.
@@ -37,11 +38,14 @@ def with_small_thresholds(plan: Plan) -> Plan:
             (constants if name in CONSTANTS else settings)[name] = random.choice(
                 threshold.small_values
             )
-    if any(table.atomic for table in plan.tables):
-        constants.pop(RETENTION_US.name, 0)  # That table's consumer must receive every change.
+    plan = replace(plan)
+    # The consumer of an atomic table must receive every change.
+    if any(table.atomic for table in plan.tables) and constants.pop(RETENTION_US.name, 0):
+        plan.avoid(Exemption.TRIMMED_CHANGES)
     # A node at this limit refuses puts for up to a retry window, which the checkers must outwait.
-    if plan.prompt or plan.config.retry_window_ms > SHORT_RETRY_WINDOW_MS:
-        settings.pop(REMEMBERED_PUTS_MAX.name, 0)
+    is_too_long = plan.prompt or plan.config.retry_window_ms > SHORT_RETRY_WINDOW_MS
+    if is_too_long and settings.pop(REMEMBERED_PUTS_MAX.name, 0):
+        plan.avoid(Exemption.OVERLOAD)
     config = structs.replace(plan.config, **settings)
     return replace(plan, config=config, thresholds=constants | plan.thresholds)
 

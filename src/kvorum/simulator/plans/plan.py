@@ -14,6 +14,7 @@ from typing import Final
 
 from kvorum.base.config import NodeConfig
 from kvorum.model.quorum import Durability
+from kvorum.simulator.exemptions import Exemption
 
 SECOND: Final = 1_000_000
 # Host number of the first client. A member's host number is its member id.
@@ -162,8 +163,16 @@ class Plan:
     # The names of the enabled fault points, which are places in the node's code that can inject a
     # fault.
     points: tuple[str, ...] = ()
+    # The labels of the exemptions that the plan could need, if its generator had not left out a
+    # fault or changed a setting. They affect only the report.
+    avoided: tuple[str, ...] = ()
     faults: tuple[PlannedFault, ...] = ()
     work: tuple[PlannedWork, ...] = ()
+
+    def avoid(self, exemption: Exemption | None) -> None:
+        """Record that the plan was made milder, if an exemption is given."""
+        if exemption is not None and exemption.label not in self.avoided:
+            self.avoided += (exemption.label,)
 
     def zone_of(self, host: int) -> str:
         """Return the zone of a member or client host, or an empty string if there are no zones."""

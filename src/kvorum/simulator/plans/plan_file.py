@@ -17,6 +17,7 @@ from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.topology import MEMBER_NAME, ZONE_NAME
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.backup.restore_points import TABLES
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.node_faults import FAULTS
 from kvorum.simulator.plans import generate_continuous, generate_dynamodb
 from kvorum.simulator.plans.generate import KINDS
@@ -203,6 +204,9 @@ def _check(plan: Plan) -> None:
             )
         if value < (least := min((1, *CONSTANTS[name].small_values))):
             raise PlanInvalid(f"the threshold {name} must not be below {least}")
+    for label in plan.avoided:
+        if label not in [one.label for one in Exemption]:
+            raise PlanInvalid(f"unknown exemption {label}")
     for point in plan.points:
         if point not in POINTS:
             raise PlanInvalid(f"unknown fault point {point}")

@@ -4,6 +4,7 @@ from kvorum.simulator.plans.generate_clocks import with_wrong_clock
 from kvorum.simulator.plans.generate_damage import with_bad_disk
 from kvorum.simulator.plans.generate_defaults import with_engine_and_calls
 from kvorum.simulator.plans.generate_durations import with_scaled_durations
+from kvorum.simulator.plans.generate_stopped_snapshots import with_stopped_snapshot
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
 
@@ -14,8 +15,4 @@ def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
     With ``scale_durations``, the plan has scaled durations whatever its seed is.
     """
     plan = with_scaled_durations(with_engine_and_calls(plan), scale_durations)
-    if plan.disk_bytes:
-        return plan  # Such a plan sets its limits in proportion to its disks.
-    if plan.transfers:
-        return plan  # Its checks need intact disks after the failover, and an untrimmed stream.
-    return with_bad_disk(with_wrong_clock(with_small_thresholds(plan)))
+    return with_bad_disk(with_wrong_clock(with_small_thresholds(with_stopped_snapshot(plan))))

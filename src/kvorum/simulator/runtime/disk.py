@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from kvorum.base.overrides import override
 from kvorum.storage.filesystem import FileSystem, LogFile
+from kvorum.storage.identity import CHECKPOINT_FILE
 
 # The largest run of zeros that a power loss leaves in the middle of a file.
 LOST_BYTES_MAX: Final = 500
@@ -39,6 +40,7 @@ class _Content:
         self.before: bytes | None = None
         # After a failed sync, the offset from which no byte can become durable. Otherwise -1.
         self.doomed = -1
+        self.takes_space = True
 
     def settle(self, size: int) -> None:
         """Mark the first ``size`` bytes as durable.
@@ -82,7 +84,7 @@ class SimulatedFile(LogFile):
         if self._system.fail_append:
             self._content.bytes += data[: self._system.take_space(len(data) // 2)]
             raise OSError(errno.EIO, "Input/output error")
-        fitting = self._system.take_space(len(data))
+        fitting = self._system.take_space(len(data)) if self._content.takes_space else len(data)
         self._content.bytes += data[:fitting]
         if fitting < len(data):
             raise OSError(errno.ENOSPC, "No space left on device")
@@ -134,7 +136,7 @@ class Disk(FileSystem):
         return fits
 
     def _unused_capacity(self) -> int:
-        files = sum(len(content.bytes) for content in self._names.values())
+        files = sum(len(content.bytes) for content in self._names.values() if content.takes_space)
         return max(self.capacity - self.engine_bytes - files, 0)
 
     def take_space(self, wanted: int) -> int:
@@ -160,6 +162,8 @@ class Disk(FileSystem):
         if name in self._names:
             raise FileExistsError(errno.EEXIST, "File exists", name)
         self._names[name] = content = self._new_content()
+        # A checkpoint has the same size on any disk, so it would take half of a small one.
+        content.takes_space = not (self.capacity and name.startswith(CHECKPOINT_FILE))
         self._changed()
         return SimulatedFile(self, content)
 

@@ -62,6 +62,11 @@ class SimulatedEngine(DurableMemoryEngine):
     def is_damaged(self) -> bool:
         return bool(self.wrong_rows or self.unreadable)
 
+    @property
+    def unreadable_rows(self) -> list[bytes]:
+        """The places of the stored rows that cannot be read."""
+        return [place for place in self.records if self._is_unreadable(place, place + b"\0")]
+
     def misdirect(self, place: bytes, row: bytes | None) -> None:
         """Damage the structure that leads to a row, so that it leads to ``row`` or to nothing.
 
@@ -74,8 +79,7 @@ class SimulatedEngine(DurableMemoryEngine):
 
     def has_damaged(self, lo: bytes, hi: bytes) -> bool:
         """Return whether a fault has ever struck a row whose engine key is in a range."""
-        places = [*self.wrong_rows, *self._formerly_wrong]
-        places += [place for place in self.records if self._is_unreadable(place, place + b"\0")]
+        places = [*self.wrong_rows, *self._formerly_wrong, *self.unreadable_rows]
         return self._is_unreadable(lo, hi) or any(lo <= key_of_place(one) < hi for one in places)
 
     def forget_hidden_rows(self) -> None:

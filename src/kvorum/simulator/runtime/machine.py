@@ -16,7 +16,7 @@ from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.exemptions import Exemption
-from kvorum.simulator.plans.generate_damage import DAMAGE
+from kvorum.simulator.plans.generate_damage import WRONG_ROWS
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.engine import EngineWithoutChecksums, SimulatedEngine, key_of_place
@@ -194,8 +194,10 @@ class Machine:
             self.engine = MemoryEngine()
         self._start_attempts += 1
         keeps_summary = (self._start_attempts + self.member) % SUMMARY_LOSS_PERIOD != 0
-        # Recomputed leaves would describe the damaged records, so that would be a second fault.
-        keeps_summary |= any(one.kind in DAMAGE and one.node == self.member for one in plan.faults)
+        # Recomputed leaves would describe the wrong rows, so the node could never find those.
+        if not keeps_summary and self._may_get_wrong_rows():
+            world.exemptions.avoid(Exemption.UNNOTICED_DAMAGE)
+            keeps_summary = True
         try:
             store = open_store(
                 None if self.volatile else self.disk,
@@ -244,13 +246,18 @@ class Machine:
             return
         self.repair.attach(process)
         if self.repair.report.is_in_place and isinstance(self.engine, SimulatedEngine):
-            struck = list(map(key_of_place, self.engine.wrong_rows))
+            struck = [*self.engine.wrong_rows, *self.engine.unreadable_rows]
             self.engine.forget_hidden_rows()
-            for key in struck:
-                # The node has discarded the wrong row, and its log had no newer one.
+            for key in map(key_of_place, struck):
+                # The node has discarded or masked the row, and its log had no newer one.
                 if key.startswith(SPACE_RECORDS) and not process.stored(key):
                     self.note_loss(Cause.SET_ASIDE, key)
         process.begin()
+
+    def _may_get_wrong_rows(self) -> bool:
+        plan = self.world.plan
+        kinds = [fault.kind for fault in plan.faults if fault.node == self.member]
+        return not plan.checksummed and any(kind in WRONG_ROWS for kind in kinds)
 
     def kill(self) -> None:
         """Kill the process. Everything that it has written to its files is kept."""

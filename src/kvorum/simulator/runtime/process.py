@@ -230,10 +230,15 @@ class Process:
 
     def may_misread(self, key: bytes) -> bool:
         """Return whether a damaged engine may have misled this iteration about a key."""
-        engine, buffer = self.machine.engine, self.store.buffer
+        buffer = self.store.buffer
         if buffer.was_misled if self.machine.repair.current.tolerates_damage else buffer.damage:
             return True
-        return key in self.unchecked_writes or (
+        return key in self.unchecked_writes or self.has_wrong_row(key)
+
+    def has_wrong_row(self, key: bytes) -> bool:
+        """Return whether a read of a key would now miss its row, or return an outdated one."""
+        engine = self.machine.engine
+        return (
             isinstance(engine, SimulatedEngine)
             and self.machine.place_of(key) in engine.wrong_rows
             and not self.store.buffer.overrides(key)
