@@ -53,7 +53,11 @@ class Loss(NamedTuple):
     earlier_losses: int = 0
     # Whether the disk was rolled back in a way that the node may not notice before it votes.
     is_silent: bool = False
-    is_revealed: bool = False  # Whether a witness has told the node of the rollback.
+    revealed_at: int = -1  # When a witness told the node of the rollback, if one has.
+
+    @property
+    def is_revealed(self) -> bool:
+        return self.revealed_at >= 0
 
     def covers(self, key: bytes, written_at: int) -> bool:
         return self.key in (b"", key) and self.kept_until < written_at <= self.at
@@ -74,7 +78,7 @@ class Ledger:
         for index, loss in reversed(list(enumerate(losses))):
             if loss.cause is Cause.ROLLBACK and not loss.is_revealed:
                 is_late = loss.is_silent and now - loss.at >= WITNESS_WAIT.us
-                losses[index] = loss._replace(is_revealed=True, is_silent=is_late)
+                losses[index] = loss._replace(revealed_at=now, is_silent=is_late)
             if loss.cause in STORE:
                 return
 
@@ -93,6 +97,13 @@ class Ledger:
             for loss in self._losses[machine]
             if loss.at >= since and loss.cause in causes and (key is None or loss.key in (b"", key))
         ]
+
+    def was_unaware(self, machine: Hashable, written_at: int, since: int, until: int) -> bool:
+        """Return whether a rollback had taken a write, unknown to the node, within a period."""
+        return any(
+            loss.covers(b"", written_at) and loss.at <= until and not 0 <= loss.revealed_at < since
+            for loss in self.losses(machine, causes=Cause.ROLLBACK)
+        )
 
     def all_losses(self, key: bytes | None = b"", since: int = 0) -> list[Loss]:
         """Like ``losses``, for the synced data of all machines."""

@@ -111,6 +111,17 @@ class WriteOrderChecker:
             and len({world.all_machines[member].region for member in coordinators}) == 1
             and all(copy.unbroken for copy in earlier.copies)
             and not self._is_reaped(earlier)
+            and not self._may_have_read_a_snapshot(later, earlier)
+        )
+
+    def _may_have_read_a_snapshot(self, later: Write, earlier: Write) -> bool:
+        """Return whether an owner counted for reads, although a rollback had taken the write."""
+        world = self._world
+        return any(
+            world.ledger.was_unaware(
+                world.all_machines[owner], earlier.acked_at, later.sent_at, later.acked_at
+            )
+            for owner in world.owners_of(earlier.key)
         )
 
     def _is_reaped(self, write: Write) -> bool:
