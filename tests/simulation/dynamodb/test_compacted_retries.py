@@ -1,5 +1,7 @@
 """An SDK's write is applied once and succeeds, although its log entry was compacted early."""
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -7,13 +9,16 @@ from kvorum.base.durations import STREAM_START_MARGIN
 from kvorum.base.thresholds import PUT_IDS_PER_ROW, RAFT_LOG_BYTES, RETAINED_CHANGES_BYTES, lowered
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.forgotten_puts import may_be_forgotten
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.put_id_transfer import PutIdTransfers
 from kvorum.features.atomic.raft.saved_put_ids import SavedPutIds, read_rows
+from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.keyspace import KEY_REVISION, SPACE_PUT_IDS
 from kvorum.simulator.checks.dynamodb.availability import owners_of
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
+from kvorum.wire.client_frames import AGE_KNOWN, RESENT
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from tests.support.scripts import NAMES, Stage
 
@@ -161,15 +166,45 @@ def test_saved_put_ids_are_deleted_after_two_retry_windows(counter):
     assert log.saved_put_ids.index_by_id == log.index_by_put_id == {}
 
 
-def test_retry_is_refused_just_after_the_upgrade_of_a_store_without_saved_ids(counter):
-    counter.add()
-    for process in counter.world.running:  # Make each store one of 0.8.0.
+def upgrade(counter):
+    """Restart all nodes on stores of 0.8.0, which have no saved put ids."""
+    for process in counter.world.running:
         process.node.store.delete(KEY_REVISION)
         process.node.store.drop_range(SPACE_PUT_IDS, SPACE_PUT_IDS + b"\xff")
     counter.play(
         *(f"stop {name}" for name in "abc"), *(f"start {name}" for name in "abc"), "pass 3s"
     )
+
+
+def test_retry_is_refused_just_after_the_upgrade_of_a_store_without_saved_ids(counter):
+    counter.add()
+    upgrade(counter)
     assert counter.attempt(0, 3, counter.owners[0]) == 500
+
+
+def test_write_that_a_node_repeats_is_accepted_if_it_is_younger_than_the_unknown_ids(counter):
+    counter.add()
+    upgrade(counter)
+    node, log = counter.world.process(counter.owners[0]).node, counter.log_of(counter.owners[0])
+    table_id = node.registry.by_name(counter.dynamodb.storage).id
+    put = SimpleNamespace(
+        first_sent=log.put_ids_since + 1, content_type=FUNCTION_PREFIX, table_id=table_id
+    )
+    put.retry_flags = RESENT
+    assert may_be_forgotten(node, log, put)
+    put.retry_flags |= AGE_KNOWN
+    assert not may_be_forgotten(node, log, put)
+
+
+def test_replica_without_saved_ids_learns_them_from_the_changes_that_it_copies(
+    counter, monkeypatch
+):
+    """A first attempt that arrives after its retry looks like any new write."""
+    monkeypatch.setattr(SavedPutIds, "open_gap", lambda self, index: None)
+    counter.world.process(counter.owners[0]).node.store.delete(KEY_REVISION)  # As of 0.8.0.
+    counter.play("pass 100ms")
+    catch_up(counter)
+    assert counter.attempt(0, 1, counter.owners[0]) == 1
 
 
 @pytest.mark.parametrize(

@@ -8,16 +8,17 @@ from shutil import copytree
 
 import pytest
 
-from kvorum.backup.continuous import log_builder, service
+from kvorum.backup.continuous import jobs, log_builder, service
 from kvorum.backup.continuous.log_file import log_name
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, Timeline
 from kvorum.backup.continuous.verification import check_log
-from kvorum.backup.creation.create import make_backup
+from kvorum.backup.creation.create import copy_cluster, make_backup
 from kvorum.backup.pruning.retention import remove_older
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, find_backup
+from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.restoring.restore import Restore
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.scratch import Scratch, ScratchFailed
@@ -29,9 +30,11 @@ from kvorum.features.backup.reader import BackupReader
 from kvorum.simulator.faults.membership_changes import add_member, declare_lost
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
-from kvorum.wire.messages.backup_log import FramesQuery
+from kvorum.wire.codec import encode
+from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogState
 from tests.support.cluster_time import set_cluster_time
 from tests.support.continuous_backup import SECOND, SteppedService, values_in
+from tests.support.mentions import assert_mentions
 
 OLD = {"old": [b"1"]}
 BOTH = OLD | {"new": [b"2"]}
@@ -304,6 +307,73 @@ def test_overflow_of_the_nodes_logs_causes_a_gap_that_a_new_base_ends(cluster, b
     cluster.sleep(0.9)
     assert backup.values_at(backup.mark()) == BOTH
     assert [gap.cause for gap in backup.timeline().gaps()] == [GapCause.LOG_BROKEN]
+
+
+def test_backlog_of_a_log_that_has_broken_is_skipped(cluster, backup):
+    """Fetching it would keep the service at the end of the retention, where logs break again."""
+    nodes = [cluster._machine(name).process.node for name in "abc"]
+    for node in nodes:
+        delay_frames(node)
+    for poll in range(5):
+        backup.client.table("default").set_many([(f"{poll}/{n}", bytes(140_000)) for n in range(6)])
+        backup.run(1)
+    handler, later_queries = nodes[0].request_handlers[FramesQuery], []
+
+    def serve(client, query):
+        later_queries.append(query)
+        handler.handle(client, query)
+
+    def report_discarded(client, query):
+        client.send(encode(FramesAnswer(query.request, LogState.DISCARDED, query.until)))
+        nodes[0].request_handlers[FramesQuery] = handler._replace(handle=serve)
+
+    nodes[0].request_handlers[FramesQuery] = handler._replace(handle=report_discarded)
+    backup.mark()
+    assert nodes[0].request_handlers[FramesQuery].handle is serve
+    assert len(later_queries) < 6
+
+
+def test_restore_of_a_base_notices_the_writes_before_the_next_point(cluster, backup, monkeypatch):
+    """A point is listed only after the next poll, and so in a later file than its writes."""
+    monkeypatch.setattr(service, "FILE_BYTES", 1)
+    backup.close()
+    cluster.sleep(5)
+    make_backup(cluster.client(), backup.location, "", now=backup.now)
+    write_new(backup)
+    cluster.lose_power("bc", at_once=True)
+    cluster.sleep(10)
+    backup.start()
+    backup.run(30)
+    with pytest.raises(ChoiceRequired):
+        newest_state(backup.location, [], allow_incomplete=False)
+
+
+def test_restore_mentions_the_writes_that_only_a_last_base_has(cluster, backup, monkeypatch):
+    def copy_and_fail(client, location, software, allow_incomplete, poll, *further, **options):
+        def write_after_a_point(percent, records):
+            if backup.client.table("default").get("new").values:
+                return
+            for _ in range(3):
+                cluster.sleep(1)
+                poll(percent, records)
+            write_new(backup)
+
+        arguments = client, location, software, allow_incomplete, write_after_a_point, *further
+        base = copy_cluster(*arguments, **options)
+        cluster.lose_power("abc", at_once=True)
+        monkeypatch.undo()
+        return base
+
+    monkeypatch.setattr(jobs, "copy_cluster", copy_and_fail)
+    backup.close()
+    backup.options["intervals"] = Intervals(base_us=5_000_000)
+    backup.start()
+    backup.run(40)
+    chosen, note = newest_state(backup.location, [], allow_incomplete=False)
+    assert backup.values_at(chosen.ended) == OLD
+    latest = newest_state(backup.location, [], allow_incomplete=True).chosen
+    assert backup.values_at(latest.ended, allow_incomplete=True) == BOTH
+    assert_mentions(note, "--incomplete")
 
 
 # Faults of the service.

@@ -12,6 +12,9 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.keyspace import SPACE_LOG
+from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.storage import flush
+from kvorum.storage.engine import EngineFull
 from kvorum.testing import Cluster
 from kvorum.wire.messages import ROLE_CONTROL
 from kvorum.wire.messages.changes import GONE, NOW
@@ -185,6 +188,31 @@ def test_only_the_largest_table_loses_changes(cluster: Cluster) -> None:
     assert drain(cluster, "billing") == drain(cluster, "new") == sorted(2 * KEYS)
     with pytest.raises(kvorum.ChangesLost, match="cache/billing"):
         drain(cluster, "billing", "cache")
+
+
+def test_brief_failure_of_the_engines_is_no_gap(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The engine is available again by the time that the node has noticed the failed read."""
+    cluster.client().create_table("cache", resolution="atomic")
+    drain(cluster, "lagging")
+    fill(cluster)
+    fill(cluster, "cache", 10_000)
+    compact(cluster, 50_000)
+    for process in cluster._world.running:
+        assert flush.drain(process.store.buffer)
+    scan = SimulatedEngine.scan
+
+    def fail_for_logs(engine, low, *further):
+        if low.startswith(SPACE_LOG):
+            raise EngineFull("")
+        return scan(engine, low, *further)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SimulatedEngine, "scan", fail_for_logs)
+        with pytest.raises(kvorum.QuorumNotMet):
+            drain(cluster, "lagging")
+    assert drain(cluster, "lagging")
 
 
 @pytest.mark.parametrize(("bytes_max", "later_us"), [(0, 0), (50_000, 2 * RETENTION_US.value)])

@@ -588,3 +588,12 @@ def test_retiring_another_actor_keeps_the_local_dot():
     remaining = without_actors(MANY_ACTORS, [actor(2)])
     assert one.store.get(KEY) == encode_stored_record(dot(1, 1), b"alice", remaining)
     assert (queued_keys(one.node.records), one.env.counters.retired_actors) == ([], 1)
+
+
+def test_key_is_queued_again_if_an_owner_has_missed_the_retirement_of_its_actors():
+    """That owner's version is ignored, so the two replicas would otherwise keep differing."""
+    one = coordinator()
+    one.node.reap_generations.remember_reaped(KEY, record_digest(MANY_ACTORS))
+    assert not queued_keys(one.node.records, RETIRE)
+    one.node.merger.merge_received(KEY, encode_stored_record(NO_LOCAL_DOT, b"alice", MANY_ACTORS))
+    assert queued_keys(one.node.records, RETIRE) == [KEY]

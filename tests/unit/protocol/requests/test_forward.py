@@ -1,5 +1,7 @@
 """Tests the forwarding of requests for keys that this node does not own, including retries."""
 
+from functools import partial
+
 import pytest
 
 from kvorum.base.config import NodeConfig
@@ -279,6 +281,28 @@ def test_retry_of_a_previously_forwarded_put_is_not_also_written_locally() -> No
     cluster.settle()
     port.unknown()
     assert [cluster.values(member) for member in cluster.nodes] == [[b"next"]] * 3
+
+
+def test_retry_is_not_forwarded_while_its_put_waits_for_a_connection() -> None:
+    """Otherwise, one of the two could be executed after the other has been overwritten."""
+    harness, retry, port = OneNode(count=4), RecordingPort(), RecordingPort()
+    key, forwarder = foreign_key(harness), harness.node.forwarder
+    first = harness.owners_of(key)[0]
+    put = partial(harness.put, key, counter=1, w=3, lifetime=CODE_MAX)
+    harness.connect(first)
+    put()
+    # This fallback node now attempts the put itself, but reaches too few nodes.
+    forwarder.on_not_opened(first)
+    harness.advance(200_000)
+    assert harness.client.take() == []
+    second = harness.env.forward_wanted[-1]
+    assert second != first
+    harness.env.forward_ports[first] = port
+    put(client=retry)
+    harness.env.forward_ports[second] = port
+    forwarder.on_open(second, 0)
+    assert len(port.take()) == 1
+    retry.unknown()
 
 
 def test_non_owner_does_not_forward_a_resent_put_that_may_not_move() -> None:

@@ -1,11 +1,13 @@
 """Tests the coordination of gets: read repair, expiry, large records and hedging."""
 
 from kvorum.client.results import Found
+from kvorum.model.cluster.topology import make_topology
 from kvorum.model.records.merge import as_tombstone, dot_set_of, encode, update
 from kvorum.model.records.record import lww_record
 from kvorum.model.records.stored_record import record_of
 from kvorum.wire.batch_client import (
     LATER,
+    NO_RECORD_CATCHING_UP,
     OK,
     OP_GET,
     OP_PUT,
@@ -13,9 +15,10 @@ from kvorum.wire.batch_client import (
     USE_LARGE_CONNECTION,
     digest_for_get,
 )
-from kvorum.wire.client_frames import ONLY_PRESENCE
+from kvorum.wire.client_frames import FORWARDED, ONLY_PRESENCE
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.fault_points import HitsAt
+from tests.support.members import ENTROPY, machine_members
 from tests.support.records import dot, seen_of_dots, value
 
 NONE = 0
@@ -163,3 +166,14 @@ def test_injected_fault_makes_get_hedge_immediately() -> None:
     harness.env.faults = HitsAt("get.hedge_at_once")
     harness.get(r=2)
     assert all(len(harness.asked(member)) == 1 for member in harness.others)
+
+
+def test_fallback_node_that_counts_itself_last_does_not_wait_for_the_timeout() -> None:
+    """Node 1 substitutes only after node 2 has failed, because they share a machine."""
+    topology = make_topology(machine_members(2, 1, 1), 3, 8, ENTROPY)
+    harness = OneNode(topology=topology).connect(2, 3)
+    harness.get(key=harness.owned_key(owned=False), r=2, flags=FORWARDED)
+    harness.answers(3, (NO_RECORD_CATCHING_UP, b""))
+    assert harness.client.take() == []
+    harness.disconnect(2)
+    assert set(get_result(harness).replicas) == {1, 3}

@@ -249,3 +249,15 @@ def test_leader_that_steps_down_while_it_responds_serves_no_further_request():
         owner.log.leadership.wait_for_commit(read, written=True)
     owner.replicate_to(2)
     assert second.outcome == "refused"
+
+
+def test_candidate_that_catches_up_during_its_election_does_not_count_as_a_lost_disk():
+    candidate = Owner().with_entries()
+    candidate.log.become_non_voting()
+    candidate.log.history.was_voting = True
+    candidate.campaign()
+    candidate.log.is_voting = True
+    candidate.receive_vote(2)
+    candidate.receive_vote(3, **LOST_DATA)
+    assert candidate.log.role is Role.LEADER
+    assert "changes_forgotten" not in candidate.env.events
