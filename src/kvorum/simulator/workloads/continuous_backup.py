@@ -303,11 +303,15 @@ class ContinuousBackupWorkload:
     def _live_records(self) -> dict[Key, bytes]:
         """Return the records on which all owners agree and that have no hints, without items."""
         world, records = self._world, {}
+        # The nodes of a region that is leaving own nothing, but can still have writes to hand over.
+        staying = [member.id for member in world.ring.topology.staying]
+        leaving = [one for one in world.machines.values() if one.member not in staying]
         for key in self.checker.by_key:
             table = world.running[0].node.registry.by_name(key.table)
             if table is not None and key.table not in ITEM_TABLES:
                 stored_key = engine_key(world.ring.hash_key, table.id, key.name, b"")
                 owners = [world.all_machines[owner] for owner in world.owners_of(stored_key)]
+                owners += [one for one in leaving if record_at(one, stored_key)]
                 stored = {record_at(owner, stored_key) or b"" for owner in owners}
                 has_hint = any(process.node.hints.holds(stored_key) for process in world.running)
                 if len(stored) == 1 and not has_hint:
