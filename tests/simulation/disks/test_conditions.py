@@ -16,7 +16,7 @@ from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.health.conditions import Condition
 from kvorum.protocol.replicas import actions
 from kvorum.protocol.replicas.partition_state import ReplicaState, ReplicaUse
-from kvorum.simulator.plans.plan import SECOND, PlannedFault
+from kvorum.simulator.plans.plan import SECOND
 from kvorum.status.availability import atomic_outages, unavailable_tables
 from kvorum.status.fault_tolerance import margin_of
 from kvorum.status.node_states import available_members
@@ -44,8 +44,6 @@ class Lab:
         self.condition, self.has_met_condition = condition, False
         self.cluster, self.world, self.is_alone = cluster, cluster._world, is_alone
         self.b = cluster._machine("b")
-        # With this fault in the plan, nodes repair damage and keep the summaries of their records.
-        self.world.plan.faults = (PlannedFault(0, "hidden_rows", self.b.member),)
         self.client = cluster.client(timeout_seconds=2)
         self.keys = {}
         for name, options in TABLES.items():

@@ -4,7 +4,6 @@ import pytest
 
 from kvorum.model.keyspace import SPACE_RECORDS
 from kvorum.protocol.health.repair import ARCHIVE_FOLDER, ASIDE_FOLDER
-from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.runtime import machine as machines
 from kvorum.status.node_states import faults_of
 from kvorum.testing import Cluster
@@ -71,7 +70,6 @@ def test_old_files_are_kept_if_all_sources_lose_data(
 ):
     monkeypatch.setattr(machines, "SUMMARY_LOSS_PERIOD", 1_000)
     cluster = Cluster(nodes=nodes)
-    cluster._world.plan.faults = (PlannedFault(0, "hidden_rows", 1),)
     with cluster:
         machine = begin_refill(cluster)
         for name in victims:

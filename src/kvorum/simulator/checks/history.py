@@ -6,6 +6,7 @@ nodes store each acknowledged write, whether these copies are durable, and which
 has destroyed. ``key_history.py`` has the history of a single key.
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -112,16 +113,7 @@ class History(OutcomeObserver):
                 put(key, stored)
                 atomic.on_record(process, key, stored)
             elif key[0] == 1:
-                old, is_misled = self._replaced_row(process, key), process.may_misread(key)
-                is_unprovable = is_misled and has_unprovable_row(process, key)
-                put(key, stored)
-                before = record_of(old) if old else b""
-                if is_misled:
-                    on_write = self._on_unprovable_write if is_unprovable else self._on_record
-                    check = partial(on_write, process, key, before, record_of(stored))
-                    process.unchecked_writes.setdefault(key, []).append(check)
-                else:
-                    self._on_record(process, key, before, record_of(stored))
+                self._put_record(process, key, stored, put)
             elif key[0] == 2:
                 old = self._replaced_row(process, key)
                 put(key, stored)
@@ -466,6 +458,21 @@ class History(OutcomeObserver):
         for owner in owners:
             self.record_owner_copy(version, owner)
         return True
+
+    def _put_record(
+        self, process: "Process", key: bytes, stored: bytes, put: Callable[[bytes, bytes], None]
+    ) -> None:
+        """Store a record with ``put``, and check it against the row that it replaces."""
+        old, is_misled = self._replaced_row(process, key), process.may_misread(key)
+        is_unprovable = is_misled and has_unprovable_row(process, key)
+        put(key, stored)
+        before = record_of(old) if old else b""
+        if is_misled:
+            on_write = self._on_unprovable_write if is_unprovable else self._on_record
+            check = partial(on_write, process, key, before, record_of(stored))
+            process.unchecked_writes.setdefault(key, []).append(check)
+        else:
+            self._on_record(process, key, before, record_of(stored))
 
     def _replaced_row(self, process: "Process", key: bytes) -> bytes | None:
         """Return the row that a write replaces. An unreadable row is lost, like a corrupt one."""

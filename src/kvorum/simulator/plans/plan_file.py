@@ -134,6 +134,7 @@ def read_plan(text: str) -> Plan:
         raise PlanInvalid(str(error)) from error
     _check(plan)
     _check_durations(plan.durations)
+    _check_avoided(plan.avoided)
     return plan
 
 
@@ -204,12 +205,15 @@ def _check(plan: Plan) -> None:
             )
         if value < (least := min((1, *CONSTANTS[name].small_values))):
             raise PlanInvalid(f"the threshold {name} must not be below {least}")
-    for label in plan.avoided:
-        if label not in [one.label for one in Exemption]:
-            raise PlanInvalid(f"unknown exemption {label}")
     for point in plan.points:
         if point not in POINTS:
             raise PlanInvalid(f"unknown fault point {point}")
+
+
+def _check_avoided(labels: tuple[str, ...]) -> None:
+    for label in labels:
+        if label not in [one.label for one in Exemption]:
+            raise PlanInvalid(f"unknown exemption {label}")
 
 
 def _check_durations(percents: dict[str, int]) -> None:

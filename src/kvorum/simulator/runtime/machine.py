@@ -193,11 +193,6 @@ class Machine:
         if self.volatile:
             self.engine = MemoryEngine()
         self._start_attempts += 1
-        keeps_summary = (self._start_attempts + self.member) % SUMMARY_LOSS_PERIOD != 0
-        # Recomputed leaves would describe the wrong rows, so the node could never find those.
-        if not keeps_summary and self._may_get_wrong_rows():
-            world.exemptions.avoid(Exemption.UNNOTICED_DAMAGE)
-            keeps_summary = True
         try:
             store = open_store(
                 None if self.volatile else self.disk,
@@ -209,7 +204,7 @@ class Machine:
                 freeze_bytes=plan.freeze_bytes,
                 limit_bytes=plan.limit_bytes,
                 faults=self.faults,
-                update_summary=update_summary if keeps_summary else None,
+                update_summary=update_summary if self._keeps_summary() else None,
                 tolerates_damage=self.repair.current.tolerates_damage,
             )
         except OSError as error:
@@ -254,10 +249,17 @@ class Machine:
                     self.note_loss(Cause.SET_ASIDE, key)
         process.begin()
 
-    def _may_get_wrong_rows(self) -> bool:
+    def _keeps_summary(self) -> bool:
+        """Return whether this start uses the stored summary of the records."""
+        if (self._start_attempts + self.member) % SUMMARY_LOSS_PERIOD:
+            return True
         plan = self.world.plan
         kinds = [fault.kind for fault in plan.faults if fault.node == self.member]
-        return not plan.checksummed and any(kind in WRONG_ROWS for kind in kinds)
+        if plan.checksummed or not any(kind in WRONG_ROWS for kind in kinds):
+            return False
+        # Recomputed leaves would describe the wrong rows, so the node could never find those.
+        self.world.exemptions.avoid(Exemption.UNNOTICED_DAMAGE)
+        return True
 
     def kill(self) -> None:
         """Kill the process. Everything that it has written to its files is kept."""

@@ -48,9 +48,9 @@ def find_remaining_damage(machine: "Machine") -> None:
     if process.alive and engine.is_damaged:
         machine.kill()
     machine.start()
-    if _overlooks_damage(machine, engine):
-        _check_wrong_rows(machine, engine)
-        _meet_unreadable_rows(machine, engine)
+    if machine.process is not None and _overlooks_damage(machine, engine):
+        _check_wrong_rows(machine.process, engine)
+        _meet_unreadable_rows(machine.process, engine)
     if _overlooks_damage(machine, engine):
         # The rest would be found when it is read, and would stop the node during the final checks.
         engine.wrong_rows.clear()
@@ -63,9 +63,8 @@ def _overlooks_damage(machine: "Machine", engine: SimulatedEngine) -> bool:
     return is_running and not machine.repair.report.is_in_place
 
 
-def _check_wrong_rows(machine: "Machine", engine: SimulatedEngine) -> None:
-    world = machine.world
-    buffer = world.process(machine.member).store.buffer
+def _check_wrong_rows(process: "Process", engine: SimulatedEngine) -> None:
+    world, machine, buffer = process.world, process.machine, process.store.buffer
     for place, value in engine.wrong_rows.items():
         key = key_of_place(place)
         is_wrong = value != machine.true_row(key) and not buffer.overrides(key)
@@ -75,10 +74,9 @@ def _check_wrong_rows(machine: "Machine", engine: SimulatedEngine) -> None:
             world.fail(f"unnoticed damage: {machine.name} still has a wrong row {key.hex()}")
 
 
-def _meet_unreadable_rows(machine: "Machine", engine: SimulatedEngine) -> None:
+def _meet_unreadable_rows(process: "Process", engine: SimulatedEngine) -> None:
     """Make a node read the unreadable rows that no scrub covers, which must start a repair."""
-    world, process = machine.world, machine.world.process(machine.member)
-    buffer = process.store.buffer
+    world, machine, buffer = process.world, process.machine, process.store.buffer
     keys = [key for key in map(key_of_place, engine.unreadable_rows) if not buffer.overrides(key)]
     for key in keys:
         if key.startswith(SPACE_RECORDS):
