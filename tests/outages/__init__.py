@@ -4,7 +4,7 @@
 - ``calls.py`` and ``dynamodb_calls.py`` list the calls, which are its rows, with what each needs.
 - ``saving_calls.py`` adds the rows for exports and backups.
 - ``read_back.py`` is one more row, which checks the data after the fault has healed.
-- ``rule.py`` says what a call must do in a situation. It imports nothing from kvorum.
+- ``rule.py`` says what a call must do in a situation. It uses no code of the product.
 - ``cluster.py`` builds a simulated cluster, and ``measure.py`` makes each call in its own copy.
 - ``stored_file.py`` reads and writes ``stored.txt``.
 

@@ -1,4 +1,4 @@
-"""What a call must do in a situation. This module imports nothing from kvorum.
+"""What a call must do in a situation. ``needs.py`` is all that it imports from kvorum.
 
 A call succeeds if the nodes that it needs are reachable. Otherwise it fails with an error that
 names the true cause. It may take the whole timeout only if waiting can help.
@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from enum import Enum, IntEnum, auto
 from typing import Final, NamedTuple
 
+from kvorum.simulator.checks.availability.needs import Group, Read, Replicas, Write
 from tests.outages.situations import TIMEOUT_SECONDS, Situation
 
 OK: Final = "ok"
@@ -119,6 +120,9 @@ class Rule:
         # If the client reaches both sides, these are the nodes of the side that has the majority.
         self._reachable = side - set(situation.dead + situation.frozen)
         self._with_data = self._reachable - set(situation.new_disk)
+        self._group = Group(
+            frozenset(self._reachable), frozenset(situation.new_disk), machines=self._machines
+        )
         self._primary = nodes - secondary
         self._region = secondary if situation.beside in secondary else self._primary
 
@@ -174,28 +178,17 @@ class Rule:
                 return _available(all(led), need is Role.SOME_LEADER and any(led))
 
     def _has_quorum(self, quorum: Quorum, partition: Partition) -> bool:
-        owners = set(partition.owners) & self._region
-        size = min(quorum.size, len(owners))
-        present = owners & self._reachable
-        fallbacks = set(partition.fallbacks) & self._reachable if quorum.sloppy else set()
-        # An owner with a new disk counts only together with all others.
-        with_data = present if present == owners else present & self._with_data
+        owners = frozenset(partition.owners) & self._region
+        replicas = Replicas(owners, frozenset(partition.fallbacks))
         if quorum.writes:
-            nodes = present | fallbacks
-            has_machines = self._machines(nodes) >= min(size, self._machines(owners))
-            return len(nodes) >= size and has_machines and bool(with_data or not quorum.removes)
-        if self._machines(owners) == 2 and self._machines(owners - with_data) < 2:
-            # A default write needs both machines, so each has all such writes.
-            with_data |= fallbacks
-        return len(with_data) >= size
+            return Write(quorum.size, quorum.sloppy, quorum.removes).is_met(replicas, self._group)
+        return Read(quorum.size, quorum.sloppy).is_met(replicas, self._group)
 
     def _machines(self, nodes: set[str]) -> int:
         return sum(not nodes.isdisjoint(machine) for machine in self._situation.shape.machines)
 
     def _has_leader(self, partition: Partition) -> bool:
-        """A node that has lost its disk has forgotten its votes, and needs all other owners."""
-        owners = set(partition.owners) & self._primary
-        return owners <= self._reachable or 2 * len(owners & self._with_data) > len(owners)
+        return self._group.has_majority(frozenset(partition.owners) & self._primary)
 
     @property
     def _awaits_votes(self) -> bool:

@@ -11,7 +11,6 @@ from kvorum.model.cluster import lost_regions
 class RefusalCause(Enum):
     """A cause, and the phrases of which its error messages contain one."""
 
-    TOO_FEW_DISKS = ("store data on disk",)
     FENCED = (lost_regions.GIVEN_UP,)
     REGION_REACHABLE = ("so the region is not lost",)
     IMPOSSIBLE_CHANGE = (

@@ -23,6 +23,7 @@ from kvorum.model.cluster.topology import (
     topology_hash,
 )
 from kvorum.model.placement.rebalance import on_separate_machines
+from kvorum.simulator.checks.availability.checker import AvailabilityChecker
 from kvorum.simulator.checks.data_loss import DataLoss
 from kvorum.simulator.checks.disks.damage import find_remaining_damage
 from kvorum.simulator.checks.disks.rollbacks import RollbackChecker
@@ -44,6 +45,7 @@ from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.runtime.network import Network
 from kvorum.simulator.runtime.process import ALIVE
 from kvorum.simulator.runtime.scheduler import Schedule
+from kvorum.simulator.runtime.troubles import Trouble
 from kvorum.simulator.trace import Trace
 from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.atomic_table import AtomicWorkload
@@ -67,6 +69,12 @@ PORT: Final = 7401
 # within this time.
 MANUAL_START_SPREAD_US: Final = 500_000
 FAILURES_KEPT: Final = 3  # The number of failures that are kept per checker.
+# The fault points that can fail or delay a request without ending the node's process.
+REQUEST_FAULTS: Final = {
+    "engine.comes_back": Trouble.DAMAGED,
+    "log.write_refused": Trouble.BAD_DISK,
+    "replica.answer_later": Trouble.GLITCH,
+}
 
 
 def checker_of(failure: str) -> str:
@@ -152,6 +160,7 @@ class World:
         self.history = History(self)
         self.checks = InvariantChecker(self, self.history)
         self.observer: SimulationObserver = self.history if is_judged else SimulationObserver()
+        self.availability = AvailabilityChecker(self)
         self.expiry = ExpiryChecker(self)
         self.servers = MachineChecker(self)
         self.lost_regions = LostRegionChecker(self)
@@ -291,6 +300,7 @@ class World:
             gives_up = topology.removals != self.ring.topology.removals
             self.lost_regions.on_topology(self.ring.topology, topology)
             self.ring.apply_topology(topology)
+            self.availability.past.on_topology(topology)
             # This topology declares a region lost. A node might have joined through that region
             # just before, without the surviving regions learning of it. Remove the machines of such
             # nodes from the simulation.
@@ -376,6 +386,7 @@ class World:
         """
         self.lost_regions.on_topology(self.ring.topology, topology)
         self.ring.apply_topology(topology)
+        self.availability.past.on_topology(topology)
         self._remove_unknown_machines()
         self.remote_rings = self._make_remote_rings()
 
@@ -475,6 +486,9 @@ class World:
         self.fault_injected = True
         self.points[name] += 1
         self.schedule.note(f"fault point {name}: {machine}")
+        if name in REQUEST_FAULTS:
+            struck = next(one for one in self.all_machines.values() if one.name == machine)
+            struck.troubles.note(REQUEST_FAULTS[name], self.schedule.now, self.schedule.now)
 
     def add_counters(self, process: "Process") -> None:
         process.env.counters.quarantined = process.store.buffer.quarantine_count

@@ -1,7 +1,6 @@
 """The table of outages covers every public call, and its rule and its file work as described."""
 
-import subprocess
-import sys
+import re
 from functools import partial
 from pathlib import Path
 
@@ -10,7 +9,8 @@ import pytest
 import kvorum
 from kvorum.dynamodb.operations.routes import SERVICES
 from kvorum.dynamodb.operations.tables import unsupported
-from tests.outages import stored_file
+from kvorum.simulator.checks.availability import needs
+from tests.outages import rule, situations, stored_file
 from tests.outages.cluster import OutageCluster
 from tests.outages.measure import CALLS, in_copy, prepare
 from tests.outages.rule import OK, STALE, Partition, Placement, Quorum, Result, Rule
@@ -75,9 +75,13 @@ def test_every_public_call_has_a_row_or_a_reason():
     assert sorted(public - made) == sorted(" ".join(WITHOUT_ROW.values()).split())
 
 
-def test_rule_imports_nothing_from_kvorum():
-    program = "import sys, tests.outages.rule; sys.exit('kvorum' in sys.modules)"
-    subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[3], check=True)
+def test_rule_depends_on_no_code_of_the_product():
+    def imports_of(module):
+        source = Path(module.__file__).read_text(encoding="utf-8")
+        return set(re.findall(r"^ *(?:from|import) ((?:kvorum|tests)[\w.]*)", source, flags=re.M))
+
+    assert imports_of(rule) == {needs.__name__, situations.__name__}
+    assert imports_of(needs) == imports_of(situations) == set()
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
 from kvorum.protocol.health.verdict import Reason
+from kvorum.simulator.checks.availability.needs import Group, Read, Replicas, Write
 from kvorum.simulator.checks.replicas.convergence import pending_moves
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -278,14 +279,13 @@ class Run:
         bad = faults.down | faults.hung | faults.full | self._touched_replicas(name, key)
         non_voting = faults.forgetful | faults.stalled | faults.unreadable_logs[partition]
         bad |= non_voting if name == "atomic" else faults.lost_logs
-        if name != "atomic" and verb == "read" and faults.down.intersection(entry.owners):
-            # An owner with a new or damaged disk counts only if all owners respond.
-            bad |= faults.forgetful.union(faults.stalled, *faults.touched.values())
-        has_enough_replicas = all(
-            len(set(owners) - bad) >= (1 if name == "one" else min(2, len(owners)))
-            for owners in filter(None, (entry.owners, entry.others))
-        )
-        if not has_enough_replicas:
+        incomplete = faults.forgetful.union(faults.stalled, *faults.touched.values())
+        group = Group(frozenset(self.world.all_machines) - bad, frozenset(incomplete))
+        size = 1 if name == "one" else 2
+        is_read = name != "atomic" and verb == "read" and faults.down.intersection(entry.owners)
+        need = Read(size) if is_read else Write(size, sloppy=False)
+        owner_sets = filter(None, (entry.owners, entry.others))
+        if not all(need.is_met(Replicas(frozenset(owners)), group) for owners in owner_sets):
             return Exemption.FAILED_REQUEST
         return Exemption.NO_COMPLETE_LEADER.when(
             name == "atomic" and set(entry.owners) <= bad | faults.stalled_in(partition)

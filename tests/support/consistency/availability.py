@@ -1,20 +1,16 @@
-"""Judges which calls fail or use fallback nodes. This module imports nothing from kvorum.
+"""Judges which calls fail or use fallback nodes. It imports only ``needs.py`` from kvorum.
 
-The nodes that a call needs must be in its region, and must reach each other:
-
-- A put, an addition, an update of siblings and a last-write-wins delete need two of the key's
-  owners and fallback nodes, on different machines.
-- Any other removal needs the same, and one of these nodes must be an owner.
-- A read, a touch and a last-write-wins update need two owners. If the owners are on two machines,
-  one of them is enough for a read.
+That module says which nodes a call needs. They must be in its region, and must reach each other.
 
 A node with a new disk counts only if all owners are reachable. A read must include its client's own
 writes, so it also needs the reachable nodes that have taken one of them with too few owners.
 """
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
+from kvorum.simulator.checks.availability.needs import Group, Read, Replicas, Write
 from tests.support.consistency.history import Call, History, Outcome, Placement
 from tests.support.consistency.plans import MISUSES, SECOND
 from tests.support.consistency.values import RECONNECT_US, REMOVALS, WRITES
@@ -92,17 +88,15 @@ def _holders_of_own_writes(history: History, call: Call) -> set[str]:
 def _is_enough(history: History, call: Call, side: frozenset[str], placement: Placement) -> bool:
     if not placement.owners <= side:
         side -= {node for node, at in history.new_disks.items() if at <= call.end}
-    owners, quorum = placement.owners & side, min(2, len(placement.owners))
-    if call.kind not in WRITES:
-        has_two_machines = _machines(history, placement.owners) == 2
-        has_whole_machine = _machines(history, placement.owners - owners) < 2
-        return len(owners) >= quorum or (has_two_machines and has_whole_machine)
-    if _machines(history, owners | placement.fallbacks & side) < quorum:
-        return False
     is_lww = call.key.table == "lww"
+    needs: list[Read | Write] = [Read(2, may_use_one_machine=True)]
     if call.kind == "touch" or (call.kind == "update" and is_lww):
-        return len(owners) >= quorum
-    return bool(owners) or is_lww or call.kind not in REMOVALS
+        needs = [Read(2), Write(2)]
+    elif call.kind in WRITES:
+        needs = [Write(2, removes=call.kind in REMOVALS and not is_lww)]
+    replicas = Replicas(frozenset(placement.owners), frozenset(placement.fallbacks))
+    group = Group(side, machines=partial(_machines, history))
+    return all(need.is_met(replicas, group) for need in needs)
 
 
 def _is_interrupted(history: History, call: Call) -> bool:

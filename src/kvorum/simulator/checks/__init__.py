@@ -7,6 +7,8 @@ Besides the survival of acknowledged writes, they check the following:
 
 - After the faults have ended, the cluster accepts writes, all replicas converge, and tombstones are
   removed.
+- A call succeeds if the nodes that it needs are healthy, and each error has a cause that explains
+  its class (``availability/``).
 - No write replaces or hides a write that began after the first one was acknowledged.
   ``requests/write_order.py`` judges this by calls and results alone.
 - Every record that needs work at some time has its row in the due index.

@@ -41,14 +41,15 @@ Each failure message begins with the name of its checker:
 - ``hints left``: hints remain long after their owners have returned.
 - ``forked``: two different topologies were chosen for the same epoch.
 - ``late``: a request completed after its deadline.
-- ``not prompt``, ``refused``: during network partitions, a request was slow or was refused
-  although enough nodes were reachable (``requests/liveness.py``).
+- ``not prompt``: a request was slow although the nodes that it needs were healthy
+  (``availability/``). ``requests/liveness.py`` has tighter limits for fast clusters, and reports
+  ``refused`` if a node does not wait for its connections.
 - ``endless``: a request never completed.
 - ``exception``: the code raised an unexpected exception, for example from a failed assertion.
 - ``unbelieved``: after all faults were healed, a node keeps considering a running member
   suspect or dead (``membership/member_status.py``).
-- ``unavailable``: a request failed in a healthy cluster, or a put failed although a quorum was
-  available (``requests/writability.py``).
+- ``unavailable``: an error has no cause that explains it (``availability/``), or puts keep failing
+  after the faults (``requests/writability.py``).
 
 ``history.py`` checks each record as it is stored:
 
@@ -92,14 +93,6 @@ counters that differ from the responses that clients were sent.
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.results import Found, Sibling, Stored
-from kvorum.errors import (
-    KvorumError,
-    OutcomeUnknown,
-    Overloaded,
-    Throttled,
-    TooManySiblings,
-    UnknownTable,
-)
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.quorum import Durability
 from kvorum.model.records.causal_context import context_clock, context_dots
@@ -118,7 +111,6 @@ from kvorum.simulator.checks.key_history import (
 from kvorum.simulator.checks.replicas.convergence import differences, record_at
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, TablePlan
-from kvorum.simulator.refusal_causes import RefusalCause
 from kvorum.simulator.runtime.ledger import BUFFERED, WRITTEN
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.wire.client_frames import (
@@ -139,8 +131,6 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 FRAME_HEAD: Final = 4
-# The regions of a new cluster must become readable within this time.
-FIRST_SYNC_US: Final = 3_000_000
 LATE_MARGIN_US: Final = 1_000
 # The time that a node is given to scan a partition again and complete a round of tombstone removal.
 REAP_ROUND_US: Final = 10 * SECOND
@@ -601,38 +591,6 @@ class InvariantChecker:
                     f"stale: a get of {name} at {found.replicas} returned an older value than "
                     f"{copy.version.write.text}, which {copy.machine.name} holds",
                 )
-
-    def check_error(self, what: str, error: KvorumError, started_at: int, table: str = "") -> None:
-        """Check that a request's error is justified.
-
-        Before the first fault, the only valid causes are resource limits and a lack of disks.
-        """
-        world = self._world
-        if isinstance(error, TooManySiblings):
-            return
-        is_overloaded = isinstance(error, Overloaded | Throttled) or (
-            isinstance(error, OutcomeUnknown) and world.is_crowded
-        )
-        # A request that began after the end of a drop may only report that the table is unknown.
-        overlaps_until = self.dropped_at.get(table, FOREVER) + world.plan.client_timeout
-        meets_drop = isinstance(error, UnknownTable) or world.schedule.now <= overlaps_until
-        lacks_disks = bool(world.plan.volatile) and RefusalCause.TOO_FEW_DISKS.explains(error)
-        world.fail_unless(
-            Exemption.CONCURRENT_DROP.when(table in self.drop_begun and meets_drop)
-            or Exemption.OVERLOAD.when(is_overloaded)
-            or Exemption.FAILED_REQUEST.when(world.fault_injected or not world.plan.patient)
-            or Exemption.STARTING_NODE.when(self._has_waited_for_first_sync(started_at))
-            or Exemption.TOO_FEW_DISKS.when(lacks_disks),
-            "",
-            f"unavailable: {what} failed although no fault was injected: {error}",
-        )
-
-    def _has_waited_for_first_sync(self, started_at: int) -> bool:
-        """Return whether a request's whole timeout has passed before new regions had to sync."""
-        plan, now = self._world.plan, self._world.schedule.now
-        timeout_us = min(plan.client_timeout, plan.config.request_timeout_ms * 1000)
-        has_new_regions = plan.started_by_hand and bool(self._world.remote_rings)
-        return has_new_regions and started_at + timeout_us <= now < plan.stretched(FIRST_SYNC_US)
 
     def check_deadline(self, what: str, started_at: int) -> None:
         """Check that a request completed by its deadline."""

@@ -145,6 +145,8 @@ class Plan:
     # Whether operations must complete promptly if enough nodes are reachable
     # (``checks/requests/liveness.py``).
     prompt: bool = False
+    # Whether the run ends with the failure of one machine (``workloads/last_outage.py``).
+    last_outage: bool = False
     # Whether clients connect only to the addresses that they were given, so that nodes must forward
     # requests.
     only_given: bool = False

@@ -1,5 +1,7 @@
 """Applies the random variations that the plans of all workloads share."""
 
+from dataclasses import replace
+
 from kvorum.simulator.plans.generate_clocks import with_wrong_clock
 from kvorum.simulator.plans.generate_damage import with_bad_disk
 from kvorum.simulator.plans.generate_defaults import with_engine_and_calls
@@ -14,5 +16,6 @@ def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
 
     With ``scale_durations``, the plan has scaled durations whatever its seed is.
     """
+    plan = replace(plan, last_outage=True)
     plan = with_scaled_durations(with_engine_and_calls(plan), scale_durations)
     return with_bad_disk(with_wrong_clock(with_small_thresholds(with_stopped_snapshot(plan))))

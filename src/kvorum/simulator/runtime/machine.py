@@ -21,8 +21,10 @@ from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.engine import EngineWithoutChecksums, SimulatedEngine, key_of_place
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
-from kvorum.simulator.runtime.ledger import Cause, Loss
+from kvorum.simulator.runtime.ledger import STORE, Cause, Loss
+from kvorum.simulator.runtime.node_troubles import NodeTroubles
 from kvorum.simulator.runtime.process import Process
+from kvorum.simulator.runtime.troubles import LATE_US, Trouble
 from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
 from kvorum.storage.engines.memory import MemoryEngine
@@ -102,6 +104,8 @@ class Machine:
         self.forgot_changes_early = False
         self.has_damaged_files = False  # Whether a fault has damaged the current disk.
         self.repair = SimulatedRepair(self)
+        self.troubles = NodeTroubles(self)
+        self.troubles.observe()
 
     def _new_engine(self) -> SimulatedEngine:
         return (SimulatedEngine if self.world.plan.checksummed else EngineWithoutChecksums)(self)
@@ -149,13 +153,15 @@ class Machine:
         self.world.schedule.note(f"{self.name}: {text}")
 
     def sync_delay(self) -> int:
-        base = self.world.plan.disk_delay
-        if self.world.plan.steady:
-            return base * self.slowness
-        delay = base // 2 + self.random.randrange(base)
-        if self.random.random() < 0.02:
-            delay *= 10
-        return delay * self.slowness
+        delay, now = self.world.plan.disk_delay, self.world.schedule.now
+        if not self.world.plan.steady:
+            delay = delay // 2 + self.random.randrange(delay)
+            if self.random.random() < 0.02:
+                delay *= 10
+        delay *= self.slowness
+        if delay >= LATE_US:
+            self.troubles.note(Trouble.LATE_SYNC, now, now + delay)
+        return delay
 
     def stored(self, key: bytes) -> bytes | None:
         """Return a key's stored value, or None if the key is absent or the node is down."""
@@ -292,6 +298,7 @@ class Machine:
         process.leave(power)
         process.store.close_abruptly()
         self.process = None
+        self.troubles.observe()
         if self.has_left:  # The node was shutting down, and will not be started again.
             self.world.depart(self)
 
@@ -314,6 +321,7 @@ class Machine:
         self.note("stops cleanly" if clean else "stops without a clean-stop marker")
         self.world.observer.on_death(self, False)
         self.process = None
+        self.troubles.observe()
         self.repair.reset()
         if self.has_left:
             self.world.depart(self)
@@ -321,6 +329,7 @@ class Machine:
 
     def pause(self) -> None:
         self.paused = True
+        self.troubles.observe()
 
     def resume(self) -> None:
         """Resume a paused process, unless the machine is meant to remain unavailable."""
@@ -408,6 +417,8 @@ class Machine:
 
     def _record(self, loss: Loss) -> None:
         self.world.ledger.record(self, loss)
+        if loss.cause in STORE:
+            self.troubles.on_loss()
         self.world.observer.on_loss(self, loss)
 
     def took_over(self, key: bytes, since: int) -> bool:

@@ -16,7 +16,7 @@ power, it sends nothing more, and the peer sees only silence, or a reset once th
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 from zlib import crc32
@@ -26,6 +26,7 @@ from mypy_extensions import trait
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.runtime.bottleneck import Bottleneck, SendBuffer
 from kvorum.simulator.runtime.scheduler import Schedule
+from kvorum.simulator.runtime.troubles import LATE_US, Trouble, TroubleLog
 
 SYN_RETRY_US: Final = 500_000  # Interval at which the kernel retransmits a connection request.
 # Real callers repeat a connection attempt after a few seconds, so one late packet cannot hold it up
@@ -71,6 +72,7 @@ class Path:
     # The connection ends whose data is held up because this path is blocked, each with the time at
     # which its data was first held up.
     waiting: "list[tuple[End, int]]" = field(default_factory=list)
+    troubles: TroubleLog = field(default_factory=TroubleLog)
 
     @property
     def longest_delay(self) -> int:
@@ -84,6 +86,13 @@ class Path:
         if draw * 1000 > 1000 - TAIL_PERMILLE:
             delay *= 10
         return delay * self.slowness + self.distance
+
+    def delay_from(self, now: int, queued_us: int = 0) -> int:
+        """Return the delay of data that is sent now, and record it if the data will be late."""
+        delay = queued_us + self.delay()
+        if delay - self.distance >= LATE_US:
+            self.troubles.note(Trouble.LATE_DELIVERY, now, now + delay)
+        return delay
 
 
 @dataclass(slots=True, eq=False)
@@ -133,7 +142,7 @@ class End:
 
     def _transmit(self, data: bytes, departure: int) -> None:
         schedule = self.network.schedule
-        arrival = departure + self.path.delay()
+        arrival = schedule.now + self.path.delay_from(schedule.now, departure - schedule.now)
         if arrival > self.last:
             self.last = arrival
         self.queue.append((self.last, data))
@@ -269,6 +278,12 @@ class Network:
                 path.bottleneck = self._uplinks.setdefault(host, uplink)
         return path
 
+    def limit_jitter(self, jitter: int) -> None:
+        """Lower the jitter of all paths, including those that are first used later."""
+        self._plan = replace(self._plan, jitter=min(self._plan.jitter, jitter))
+        for path in self._paths.values():
+            path.jitter = self._plan.jitter
+
     def route_through(
         self, link: Bottleneck | None, hosts: Collection[int], targets: Collection[int]
     ) -> None:
@@ -323,7 +338,7 @@ class Network:
         self, host: int, target: int, caller: Receiver, retry: int = SYN_RETRY_US
     ) -> Attempt:
         attempt = Attempt(host, target, caller, retry)
-        self.schedule.after(_syn_delay(self.path(host, target)), self._try_connect, attempt)
+        self.schedule.after(self._syn_delay(self.path(host, target)), self._try_connect, attempt)
         return attempt
 
     def _try_connect(self, attempt: Attempt) -> None:
@@ -336,7 +351,7 @@ class Network:
             return
         listener = self._listeners.get(target)
         if listener is None:
-            self.schedule.after(_syn_delay(inbound), self._refused, attempt)
+            self.schedule.after(self._syn_delay(inbound), self._refused, attempt)
             return
         self._number += 1
         ours = End(self, self._number, host, outbound)
@@ -344,7 +359,7 @@ class Network:
         ours.other, theirs.other = theirs, ours
         self.connections[self._number] = (ours, theirs)
         listener(theirs)
-        self.schedule.after(_syn_delay(inbound), self._established, attempt, ours)
+        self.schedule.after(self._syn_delay(inbound), self._established, attempt, ours)
 
     def _refused(self, attempt: Attempt) -> None:
         if not attempt.abandoned:
@@ -383,6 +398,7 @@ class Network:
             return
         for end in ends:
             end.closed = True
+            end.path.troubles.note(Trouble.RESET, self.schedule.now, self.schedule.now)
         for end in ends:
             end.lose_tail()
 
@@ -390,18 +406,22 @@ class Network:
 
     def cut(self, pairs: list[tuple[int, int]]) -> None:
         for host, target in pairs:
-            self.path(host, target).cuts += 1
+            path = self.path(host, target)
+            path.cuts += 1
+            path.troubles.set(Trouble.CUT, True, self.schedule.now)
 
     def heal(self, pairs: list[tuple[int, int]]) -> None:
         for host, target in pairs:
             path = self.path(host, target)
             path.cuts -= 1
             if not path.cuts:
+                path.troubles.set(Trouble.CUT, False, self.schedule.now)
                 waiting, path.waiting = path.waiting, []
                 for end, since in waiting:
                     arrival = self._next_retransmission(since) + path.delay()
                     end.last = max(end.last, arrival)
                     self.schedule.at(arrival, end.deliver)
+                    path.troubles.note(Trouble.CUT, self.schedule.now, arrival)
 
     def _next_retransmission(self, since: int) -> int:
         """Return the time of the next retransmission of data that was first lost at ``since``."""
@@ -414,6 +434,5 @@ class Network:
             repeated += pause
         return repeated
 
-
-def _syn_delay(path: Path) -> int:
-    return min(path.delay(), SYN_DELAY_US_MAX)
+    def _syn_delay(self, path: Path) -> int:
+        return min(path.delay_from(self.schedule.now), SYN_DELAY_US_MAX)

@@ -16,12 +16,13 @@ from kvorum.client.ops.requests import Put, Request, make_delete, make_get, make
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET, engine_key
-from kvorum.model.quorum import Resolution
+from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.causal_context import ABSENT
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import TableSettings
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
+from kvorum.simulator.checks.availability.calls import Call, call_of
 from kvorum.simulator.checks.linearizable import (
     ADD,
     NEVER,
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 
 TABLE: Final = "seats"
 TABLE_ID: Final = b"seats\0\0\0"
+PLAN: Final = TablePlan(TABLE, 0, 0, Durability.QUORUM, atomic=True)
 # The number of attempts for a final read. It allows two attempts per node, because the first
 # attempt can time out while a connection to a remote region is being opened.
 READ_TRIES: Final = 16
@@ -75,6 +77,7 @@ class PendingOperation:
     key: str
     operation: HistoryOperation
     request: Request[Any]
+    call: Call
     # Whether this read is followed by a conditional put that uses the context returned by the read.
     swaps: bool
 
@@ -223,7 +226,10 @@ class AtomicWorkload:
         self._histories.setdefault(key, []).append(operation)
         self._keys[key] = engine_key(world.ring.hash_key, TABLE_ID, key.encode(), b"")
         world.exemptions.keys.add(f"{TABLE}/{key}")
-        asked = PendingOperation(client, key, operation, request, swaps)
+        call = call_of(f"{client.name} {operation.kind} {key}", client, PLAN, request)
+        asked = PendingOperation(
+            client, key, operation, request, world.availability.on_begin(call), swaps
+        )
         self._open[asked] = None
         client.ask(request, lambda: self._on_answer(asked))
         if isinstance(request, Put):
@@ -233,10 +239,11 @@ class AtomicWorkload:
     def _on_answer(self, asked: PendingOperation) -> None:
         del self._open[asked]
         world, request, operation, key = self._world, asked.request, asked.operation, asked.key
-        name = f"{asked.client.name} {operation.kind} {key}"
+        name = asked.call.text
         world.checks.check_deadline(name, operation.began)
         world.history.refused_writes.on_outcome(request)
         error = request.error
+        world.availability.on_end(asked.call, None if isinstance(error, Conflict) else error)
         if error is None or isinstance(error, Conflict):
             operation.ended = world.schedule.now
             self._note(asked, error)
@@ -259,7 +266,6 @@ class AtomicWorkload:
             if not isinstance(error, OutcomeUnknown) and operation.kind != READ:
                 # The write was definitely refused, so it must not be among the applied writes.
                 operation.refused = True
-            world.checks.check_error(name, error, operation.began)
         world.count(f"atomic {operation.kind} {type(error).__name__ if error else 'ok'}")
         world.schedule.note(f"{name} {operation.value!r}: {error or operation.seen or 'ok'}")
 

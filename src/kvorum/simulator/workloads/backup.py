@@ -19,12 +19,13 @@ from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed
 from kvorum.model.key_hashing import table_id_of
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Read
 from kvorum.simulator.checks.backup.backups import (
     FinishedBackup,
     check_atomic_writes,
     check_complete_backup,
 )
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.blocking_client import BlockingClient, ClientKilled
 from kvorum.simulator.simulation import World
@@ -92,6 +93,7 @@ class BackupWorkload:
             world.schedule.run_until(world.schedule.now + SECOND)
         world.schedule.note(f"{io.name} begins a backup")
         progress = world.new_progress(int(DRAIN_TIMEOUT_SECONDS) * SECOND)
+        call = Call(f"the backup of {io.name}", io, (Read(world.plan.n),))
         try:
             with BlockingClient(io, world.plan.client_timeout, killed_at or progress) as client:
                 client.learn_topology()
@@ -100,7 +102,8 @@ class BackupWorkload:
                     client, folder, "", allow_incomplete, progress.reach, now=self._now
                 )
         except (ClientKilled, CommandFailed, *TRANSIENT_ERRORS) as error:
-            world.exemptions.use(Exemption.FAILED_REQUEST.when(not isinstance(error, ClientKilled)))
+            if not isinstance(error, ClientKilled):
+                world.availability.on_end(call, error)
             world.count("backups unfinished")
             world.schedule.note(f"{io.name}: the backup is unfinished: {error!r}")
             return f"unfinished: {error!r}"

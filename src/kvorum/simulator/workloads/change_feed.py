@@ -9,6 +9,8 @@ from kvorum.client.changes import make_changes_request
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.records.stored_record import record_of
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.messages.changes import ChangesAnswer
 
@@ -35,15 +37,21 @@ class FeedConsumer:
         self._ask([0] * world.ring.partitions)
 
     def _ask(self, position: list[int]) -> None:
+        if self._client.session.closed:
+            return
         read = make_changes_request(self._table, position, SECOND)
-        self._client.ask(read, lambda: self._on_response(read, position))
+        call = Call(f"the feed of {self._table}", self._client, (Majority.OF_OWNERS,), self._table)
+        self._client.ask(read, lambda: self._on_response(call, read, position))
 
-    def _on_response(self, read: ControlRequest[ChangesAnswer], position: list[int]) -> None:
+    def _on_response(
+        self, call: Call, read: ControlRequest[ChangesAnswer], position: list[int]
+    ) -> None:
         if read.error is not None:
             self._world.schedule.note(f"changes: {read.error}")
             if isinstance(read.error, BadRequest):
                 self._fatal_error = read.error
             else:
+                self._world.availability.on_end(call, read.error)
                 self._world.schedule.after(RETRY_US, self._ask, position)
             return
         answer = read.outcome()

@@ -14,7 +14,9 @@ from kvorum.errors import KvorumError
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.quorum import ResolutionName
 from kvorum.model.table_options import TableOptions
-from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority, Write
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 
 if TYPE_CHECKING:
@@ -52,32 +54,40 @@ class CollectionWorkload:
     def begin(self) -> None:
         world = self._world
         for kind in KINDS:
-            process = CoroutineClient(world.add_client(), world.plan.client_timeout)
+            client = world.add_client()
+            process = CoroutineClient(client, world.plan.client_timeout)
             self._processes.append(process)
-            process.start(self._write(process, kind))
+            process.start(self._write(client, process, kind))
 
     def stop(self) -> None:
         for process in self._processes:
             process.kill()
 
-    async def _write(self, process: CoroutineClient, kind: ResolutionName) -> None:
+    async def _write(
+        self, client: SimulatedIoAdapter, process: CoroutineClient, kind: ResolutionName
+    ) -> None:
         world = self._world
         await process.sleep(self._random.randrange(world.plan.duration // 2 + 1))
         created_at = world.schedule.now
+        call = Call(f"the creation of {kind}", client, (Majority.OF_VOTERS,), writes=True)
         try:
             options = TableOptions(resolution=kind, durability="all")
             created = await process.run(make_create_table(kind, options))
-        except KvorumError:
-            world.exemptions.use(Exemption.FAILED_REQUEST)
+        except KvorumError as error:
+            world.availability.on_end(call, error)
             world.count("collection tables not created")
             return
         key = engine_key(world.ring.hash_key, created.tables[0].id, KEY, b"")
         world.exemptions.keys.add(f"{kind}/{KEY.decode()}")
+        w = world.plan.n // 2 + 1
         for number in range(WRITES):
+            call = Call(
+                f"addition {number} to {kind}", client, (Write(w, disks=w),), kind, writes=True
+            )
             try:
                 await _add(process, kind, number)
-            except KvorumError:
-                world.exemptions.use(Exemption.FAILED_REQUEST)
+            except KvorumError as error:
+                world.availability.on_end(call, error)
                 world.count("collection writes failed")
             else:
                 self.acknowledged.append(

@@ -31,6 +31,7 @@ from kvorum.features.backup.reader import BackupReader
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.simulator.allowances import SETTLE_US
+from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.backup.backups import FinishedBackup
 from kvorum.simulator.checks.backup.default_restore import is_skipped_silently, omitted_writes
 from kvorum.simulator.checks.backup.restore_points import (
@@ -117,7 +118,7 @@ class ContinuousBackupWorkload:
         while world.schedule.now < (end := killed_at or progress.stalls_at()) and not is_enough():
             io = world.add_client(True, region=self._random.choice(world.ring.topology.regions))
             world.schedule.note(f"{io.name} starts the backup service")
-            started_at = world.schedule.now
+            started_at, call = world.schedule.now, Call(f"the backup service of {io.name}", io)
             try:
                 with BlockingClient(io, world.plan.client_timeout, killed_at or progress) as client:
                     client.learn_topology()
@@ -135,7 +136,7 @@ class ContinuousBackupWorkload:
             except ClientKilled:
                 world.count("backup services killed")
             except TRANSIENT_ERRORS as error:
-                world.exemptions.use(Exemption.FAILED_REQUEST)
+                world.availability.on_end(call, error)
                 world.schedule.note(f"{io.name}: the backup service has failed: {error!r}")
                 world.schedule.run_until(min(world.schedule.now + SECOND // 2, end))
             if (topology := io.session.routes.topology) is not None and topology.removals:

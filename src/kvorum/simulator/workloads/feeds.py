@@ -20,9 +20,10 @@ from kvorum.model.key_hashing import table_id_of
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
+from kvorum.simulator.checks.availability.calls import Call, call_of
+from kvorum.simulator.checks.availability.needs import Majority
 from kvorum.simulator.checks.readers.feeds import FeedChecker, FeedWrite, Subscription
-from kvorum.simulator.exemptions import Exemption
-from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.plans.plan import SECOND, TablePlan
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.workloads.follow import SILENT
 from kvorum.simulator.workloads.key_value import SimulatedClient
@@ -82,7 +83,7 @@ class FeedReader:
         """Kill the running process, if any, and continue in a new one."""
         self.stop()
         self._process = CoroutineClient(client, self._world.plan.client_timeout)
-        self._process.start(self._consume(self._process, until_idle))
+        self._process.start(self._consume(client, self._process, until_idle))
 
     @property
     def is_running(self) -> bool:
@@ -92,11 +93,15 @@ class FeedReader:
         if self._process is not None:
             self._process.kill()
 
-    async def _consume(self, process: CoroutineClient, until_idle: bool) -> None:
+    async def _consume(
+        self, client: SimulatedClient, process: CoroutineClient, until_idle: bool
+    ) -> None:
         while True:
             subscription = self.subscription
+            table = subscription.table
+            call = Call(f"a consumer of {table}", client, (Majority.OF_OWNERS,), table)
             try:
-                await self._read(process, 0 if until_idle else None)
+                await self._read(process, call, 0 if until_idle else None)
                 return
             except BadRequest as error:
                 self._last_error = str(error)
@@ -104,13 +109,15 @@ class FeedReader:
                 self._subscribe(subscription.table, True)
             except UnknownTable as error:
                 self._last_error = str(error)
+                self._world.availability.on_end(call, error)
                 self._go_to(self._consumer.batch.position())
             except TRANSIENT_ERRORS as error:
+                self._world.availability.on_end(call, error)
                 self._last_error = str(error)
             self._world.schedule.note(f"consumer of {subscription.table}: {self._last_error}")
             await process.sleep(RETRY_US)
 
-    async def _read(self, process: CoroutineClient, timeout: int | None) -> None:
+    async def _read(self, process: CoroutineClient, call: Call, timeout: int | None) -> None:
         reader = AsyncReader(process, self._consumer, timeout, SILENT)
         if not reader.has_started:
             await reader.start(retry=True)
@@ -122,6 +129,7 @@ class FeedReader:
             self._progress.reach(change.key, change.index)
             if self.pause_us and timeout is None:
                 await process.sleep(self.pause_us)
+            call.began = process.now()
 
     def drain(self, client: SimulatedClient) -> bool:
         """Read to the end of the feed, and return whether that has succeeded."""
@@ -166,6 +174,7 @@ class FeedsWorkload:
         for _ in range(random.randint(1, 2)):
             after(random.randrange(duration), self._recreate)
         if random.randrange(2):
+            world.availability.past.rate_limited.add(EXPIRING)
             limit = make_set_table(EXPIRING, {}, {"requests": random.choice((3, 20))})
             after(random.randrange(duration), self._clients[0].ask, limit, lambda: None)
 
@@ -184,6 +193,7 @@ class FeedsWorkload:
     def _recreate(self) -> None:
         if running := self._world.running:
             self._world.count("tables recreated")
+            self._world.availability.past.dropped_at[RECREATED] = self._world.schedule.now
             self._settings.append(replace(self._tables[RECREATED], dropped=True, version=(2, 1)))
             self._create(RECREATED, [self._random.choice(running)])
 
@@ -199,16 +209,19 @@ class FeedsWorkload:
             put = make_put(table, key, value, None, b"", PutOptions(retry=True, ttl=ttl))
         self._checker.on_sent(table, value, ttl != 0)
 
+        client = self._random.choice(self._clients)
+        settings = TablePlan(table, 0, 0, Durability.QUORUM, atomic=True)
+        call = world.availability.on_begin(call_of(f"put {table}-{number}", client, settings, put))
+
         def on_done() -> None:
+            world.availability.on_end(call, put.error)
             world.schedule.note(f"put {table}-{number} to {key.decode()}: {put.error or 'ok'}")
             if put.error is None:
                 write = FeedWrite(put.table_id, sent_at, world.schedule.now, key, ttl != 0)
                 world.exemptions.keys.add(f"{table}/{key.decode()}")
                 self._checker.acknowledged[value] = write
-            else:
-                world.exemptions.use(Exemption.FAILED_REQUEST)
 
-        self._random.choice(self._clients).ask(put, on_done)
+        client.ask(put, on_done)
 
     def _add_reader(self, table: str, from_oldest: bool, duration: int) -> None:
         """Start a consumer, which later crashes and may stay away until the end."""

@@ -23,6 +23,8 @@ from kvorum.errors import TRANSIENT_ERRORS, ChangesLost, KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
 from kvorum.model.key_hashing import SPACE_RECORDS, engine_key, table_id_of
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority, Need, Read
 from kvorum.simulator.checks.readers.lost_deliveries import Delivery, LostDeliveryChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -103,9 +105,16 @@ class SimulatedConsumer:
             self._requested_at.setdefault(changes[0].index, requested_at)
         return changes
 
+    def _call(self, client: SimulatedClient) -> Call:
+        """A consumer reads its table, and keeps its lease and its receipts in atomic tables."""
+        needs: tuple[Need, ...] = (Majority.OF_OWNERS, Majority.OF_VOTERS)
+        needs += tuple(Read(one.r) for one in self._world.plan.tables if one.name == self.table)
+        return Call(f"a consumer of {self.table}", client, needs, self.table, writes=True)
+
     async def _work(self, process: CoroutineClient, client: SimulatedClient) -> None:
         worker, random = self.worker(process), self._random
         while True:
+            call = self._call(client)
             try:
                 changes = await self._take(worker, random.choice((1, 4, 256)), SECOND)
                 for change in changes:
@@ -114,9 +123,10 @@ class SimulatedConsumer:
                     self.apply(change)
                     if not await self._survives(process, client):
                         return
+                call = self._call(client)
                 await worker.confirm([change for change in changes if random.random() < 0.9])
             except KvorumError as error:
-                self._world.exemptions.use(Exemption.FAILED_REQUEST)
+                self._world.availability.on_end(call, error)
                 self._world.schedule.note(f"consumer of {self.table}: {error}")
                 await process.sleep(RETRY_US)
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.base.overrides import override
 from kvorum.client.arguments import BYTES, CURRENT_VALUES, put_options
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
 from kvorum.client.net.addresses import Address
@@ -37,12 +38,14 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.users import OWNER, key_of
+from kvorum.simulator.checks.availability.calls import Call, call_of
 from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
 from kvorum.simulator.checks.requests.read_your_writes import check_get_after
 from kvorum.simulator.plans.plan import FIRST_CLIENT, LISTING_KINDS, SECRET, PlannedWork, TablePlan
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.workloads.listing import SimulatedListing
-from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS, READ_FIRST
+from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS, READ_FIRST, PutRequest
+from kvorum.wire.framing import LENGTH_BYTES, PUT
 from kvorum.wire.messages import TableAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
 
@@ -74,6 +77,7 @@ class WorkloadOperation:
         self.request: Request[Any] | None = None
         self.started_at = client.world.schedule.now
         self.write: Write | None = None
+        self.call: Call | None = None
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -119,6 +123,13 @@ class SimulatedClient(SimulatedIoAdapter):
             self.session.routes.zone = world.plan.zone_of(host)
         if world.plan.users:
             self.session.user, self.session.key = OWNER, key_of(SECRET, OWNER, 0)
+
+    @override
+    def send(self, channel: int, frame: bytes) -> None:
+        if frame[LENGTH_BYTES] == PUT and channel in self.channels:
+            put_id = PutRequest(frame[LENGTH_BYTES:]).put_id
+            self.world.availability.past.sent_to[put_id].add(self.channels[channel].attempt.target)
+        super().send(channel, frame)
 
     # Operations.
 
@@ -204,6 +215,10 @@ class SimulatedClient(SimulatedIoAdapter):
         operation.request = request
         request.on_done = partial(self.world.schedule.after, 0, self._conclude, operation)
         self.pending[operation] = None
+        text = f"{operation.kind} {operation.name} of {self.name}"
+        operation.call = self.world.availability.on_begin(
+            call_of(text, self, operation.table, request)
+        )
         self.session.submit(request)
         write = operation.write
         if isinstance(request, Put) and write is not None:
@@ -293,6 +308,7 @@ class SimulatedClient(SimulatedIoAdapter):
         drop = make_drop_table(table.name, None)
         began = self.world.schedule.now
         self.world.checks.drop_begun.setdefault(table.name, began)
+        self.world.availability.past.dropped_at[table.name] = began
         self.ask(drop, lambda: self._on_dropped(table.name, drop, began))
 
     def _on_dropped(self, table: str, drop: ControlRequest[TableAnswer], began: int) -> None:
@@ -312,9 +328,10 @@ class SimulatedClient(SimulatedIoAdapter):
     def _conclude(self, operation: WorkloadOperation) -> None:
         request = operation.request
         assert request is not None
+        assert operation.call is not None
         del self.pending[operation]
-        what = f"{operation.kind} {operation.name} of {self.name}"
-        self.world.checks.check_deadline(what, operation.started_at)
+        self.world.checks.check_deadline(operation.call.text, operation.started_at)
+        self.world.availability.on_end(operation.call, request.error)
         if self.world.liveness is not None:
             self.world.liveness.on_end(operation)
         if isinstance(request, Put):
@@ -323,9 +340,6 @@ class SimulatedClient(SimulatedIoAdapter):
         error = request.error
         if error is not None:
             self.world.count(f"get {type(error).__name__}")
-            self.world.checks.check_error(
-                operation.name, error, operation.started_at, operation.table.name
-            )
             self.world.schedule.note(f"{self.name} {operation.kind} {operation.name}: {error}")
             return
         found = request.outcome()
@@ -422,9 +436,7 @@ class SimulatedClient(SimulatedIoAdapter):
             self.contexts[operation.name] = stored.context
         elif isinstance(error, OutcomeUnknown):
             write.outcome = UNKNOWN
-            world.checks.check_error(write.text, error, operation.started_at, write.table.name)
         else:
-            world.checks.check_error(write.text, error, operation.started_at, write.table.name)
             write.outcome = REFUSED
             if write.versions:
                 world.fail(

@@ -10,9 +10,10 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.listing import Listing
 from kvorum.client.ops.requests import Request
 from kvorum.client.record_listing import RecordWalk, records_of
-from kvorum.errors import TRANSIENT_ERRORS, UnknownTable
+from kvorum.errors import KvorumError
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority, Read
 from kvorum.simulator.checks.readers.listings import ListingChecker
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
@@ -37,6 +38,10 @@ class SimulatedListing:
         if isinstance(self._walk, Listing) and self._world.schedule.now % 2:
             self._walk.skips_sort_keys = self._checker.skips_sort_keys = True
         self._walk.caveats.warn = self._checker.on_warning
+        need = Majority.OF_OWNERS if table.atomic else Read(r or table.r)
+        self._call = Call(
+            f"a listing of {table.name} by {client.name}", client, (need,), table.name
+        )
         self._open = 0  # The number of unfinished requests in the current round.
 
     def advance(self) -> None:
@@ -68,11 +73,8 @@ class SimulatedListing:
                 )
         try:
             pause_us = self._read([request.error or request.result for request in batch])
-        except (*TRANSIENT_ERRORS, UnknownTable) as error:
-            self._world.exemptions.use(
-                Exemption.CONCURRENT_DROP.when(self._table.name in self._world.checks.drop_begun)
-                or Exemption.FAILED_REQUEST
-            )
+        except KvorumError as error:
+            self._world.availability.on_end(self._call, error)
             self._world.count(f"listing {type(error).__name__}")
             self._world.schedule.note(f"{self._client.name} listing: {error}")
             return

@@ -11,10 +11,12 @@ from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.api.crdt_types import AsyncCounter, AsyncElementTable, AsyncMap, AsyncSet
 from kvorum.client.arguments import JSON
 from kvorum.client.results import Stored
-from kvorum.errors import KvorumError, Refused
+from kvorum.errors import Conflict, KvorumError, Refused
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.table_options import TableOptions
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority, Read, Write
 from kvorum.simulator.checks.backup.restore_points import (
     COUNTER_BASE,
     COUNTER_WRITES_MAX,
@@ -72,7 +74,7 @@ class NumberedWrites:
         self._world.operations += 1
         process = Sdk(self._world, client)
         self._processes.append(process)
-        process.start(_Operation(self._world, self._checker, process, work).run())
+        process.start(_Operation(self._world, self._checker, client, process, work).run())
         return process
 
     def stop(self) -> None:
@@ -87,11 +89,13 @@ class _Operation:
         self,
         world: World,
         checker: RestorePointChecker,
+        client: SimulatedClient,
         process: Sdk,
         work: PlannedWork,
     ) -> None:
         self._world = world
         self._checker = checker
+        self._client = client
         self._process = process
         self._work = work
         self._key = Key(work.table, b"k%d" % work.key)
@@ -99,7 +103,9 @@ class _Operation:
         self._write: NumberedWrite | None = None
 
     async def run(self) -> None:
-        table = self._work.table
+        table, n = self._work.table, self._world.plan.n
+        needs = (Majority.OF_OWNERS, Read(n // 2 + 1), Write(n // 2 + 1, sloppy=False))
+        call = Call(str(self._work), self._client, needs, table, writes=True)
         try:
             if table in ITEM_TABLES:
                 await self._transact()
@@ -110,6 +116,7 @@ class _Operation:
             else:
                 await self._replace_value()
         except KvorumError as error:
+            self._world.availability.on_end(call, None if isinstance(error, Conflict) else error)
             self._world.count("numbered writes failed")
             self._world.schedule.note(f"{self._write or self._work} has failed: {error!r}")
             if self._write is not None and isinstance(error, Refused):

@@ -35,7 +35,6 @@ def watch_disks(world: "World", until: int) -> None:
         world.counts[FULL] += status.uses_reserve and meter.room + hint_bytes < meter.reserve
         world.counts[NEARLY_FULL] += meter.room < meter.reserve + REPAIR_OVERHEAD_BYTES
         world.counts[PAUSED] += status.partitions_paused > 0
-        world.crowded |= status.uses_reserve
     for machine in world.machines.values():
         if machine.disk.has_run_out:
             machine.disk.has_run_out = False

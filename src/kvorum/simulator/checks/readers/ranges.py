@@ -13,6 +13,7 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
 from kvorum.client.ops.requests import Request, make_get
 from kvorum.simulator.allowances import FAILURE_DETECTION_US
+from kvorum.simulator.checks.availability.calls import call_of
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -80,15 +81,12 @@ class RangeAgreement:
             by_gets = self._read_by_gets(client, records, sloppy)
             if by_gets is None:
                 # The gets failed, so there is nothing to compare the range read with.
-                world.exemptions.use(Exemption.FAILED_REQUEST, *(one.name for one in records))
                 return
             by_range = self._read_by_range(client, records[0], sloppy)
             if by_range == by_gets:
                 world.count(f"ranges compared with gets {situation}")
                 return
-            world.exemptions.use(
-                Exemption.FAILED_REQUEST if by_range is None else Exemption.STALE_READ
-            )
+            world.exemptions.use(Exemption.STALE_READ.when(by_range is not None))
             world.schedule.run_until(world.schedule.now + SECOND)
         table, key, _ = _names(records[0])
         world.fail(
@@ -103,7 +101,7 @@ class RangeAgreement:
         for record in records:
             table, key, sort_key = _names(record)
             get = make_get(table, key, sort_key, None, sloppy)
-            if not self._send(client, get):
+            if not self._succeeds(client, record, get):
                 return None
             if get.outcome().values:
                 values[sort_key.encode()] = sorted(get.outcome().values)
@@ -119,11 +117,16 @@ class RangeAgreement:
         values: Values = {}
         while not walk.done:
             page = walk.next_page()
-            if not self._send(client, page):
+            if not self._succeeds(client, record, page):
                 return None
             for _, sort_key, found in walk.read_page(page.outcome()):
                 values[sort_key] = sorted(found.values)
         return values
+
+    def _succeeds(self, client: SimulatedClient, record: Write, request: Request[Any]) -> bool:
+        call = call_of(f"a read of {record.name} by {client.name}", client, record.table, request)
+        request.on_done = lambda: self._world.availability.on_end(call, request.error)
+        return self._send(client, request)
 
 
 def _names(write: Write) -> tuple[str, str, str]:

@@ -18,7 +18,8 @@ owners is refused at once in an outage, so it is entitled ``LIMIT_US`` later.
 A put that was sent to an unreachable node is in doubt, and may have to wait for that node, because
 data sent before a failure can arrive seconds later. A put is therefore checked only if it was
 entitled from its start, nothing has failed since shortly before, and the client had not just heard
-from the unreachable node. A client's writes of one key keep their order, so the time of a put
+from the unreachable node. Otherwise ``checks/availability/`` limits its wait to the failure of the
+node to which it was sent. A client's writes of one key keep their order, so the time of a put
 counts from the end of the client's previous write of the key, which is checked by itself. A write
 with an unknown outcome ends at its timeout.
 
@@ -312,7 +313,7 @@ class LivenessChecker:
             ATOMIC_LIMIT_US if is_atomic else LIMIT_US * max(needed - 1, 1)
         )
         if took > limit_us and operation not in self._reported:
-            if is_in_doubt:
+            if is_in_doubt and self._may_wait(operation, limit_us):
                 self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))
                 return
             excuses = self._excuses(operation, request, needed, began)
@@ -326,6 +327,12 @@ class LivenessChecker:
             )
         elif request.done and took <= limit_us < self._world.schedule.now - operation.started_at:
             self._count_excused_wait(operation, quorum, self._world.schedule.now - limit_us)
+
+    def _may_wait(self, operation: "WorkloadOperation", limit_us: int) -> bool:
+        """Return whether the node that has the put was unavailable within the last ``limit_us``."""
+        assert operation.call is not None
+        since = self._world.schedule.now - limit_us
+        return self._world.availability.may_wait(operation.call, since) is not None
 
     def _follows_another_write(self, operation: "WorkloadOperation") -> bool:
         in_doubt_until = self._in_doubt_until.get((operation.client.host, operation.name), 0)

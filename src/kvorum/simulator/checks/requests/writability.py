@@ -27,8 +27,10 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.cluster.ring import Ring
-from kvorum.model.quorum import disk_acks_needed
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US, FAILURE_DETECTION_US
+from kvorum.simulator.checks.availability import needs
+from kvorum.simulator.checks.availability.calls import disks_for
+from kvorum.simulator.checks.availability.needs import Group, Replicas
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, TablePlan
@@ -178,39 +180,18 @@ class WritabilityChecker:
         if table.doomed:
             return False
         partition = ring.partition_of_engine_key(key)
-        listed = ring.preference_list(partition)
-        present = [replica for replica in listed if self._comes_back(replica, gone)]
-        owners = ring.owners(partition)
-        counting = [member for member in present if member in owners]
-        bounds = world.plan.config
-        if table.sloppy and bounds.hint_bytes_max == HINT_BYTES_MAX:
-            missing = len(owners) - len(counting)
-            substitutes = [member for member in present if member not in owners]
-            counting += self._on_further_machines(counting, substitutes)[:missing]
-        other_owners = ring.others(partition)
-        if other_owners and not table.sloppy:
-            available = [replica for replica in other_owners if replica in present]
-            if not self._are_enough(available, table, len(other_owners)):
-                # While the partition moves, a put needs a write quorum among both the old and the
-                # new owners.
-                return False
-        if world.plan.servers and not self._span_machines(counting, owners, table):
-            return False
-        return self._are_enough(counting, table, len(owners))
-
-    def _on_further_machines(self, counting: list[int], substitutes: list[int]) -> list[int]:
-        """Return the substitutes that share no machine with each other or with ``counting``."""
-        if not self._world.plan.servers:
-            return substitutes
-        count, chosen = self._world.servers.count, list(counting)
-        for member in substitutes:
-            if count([*chosen, member]) > count(chosen):
-                chosen.append(member)
-        return chosen[len(counting) :]
-
-    def _span_machines(self, members: list[int], owners: tuple[int, ...], table: TablePlan) -> bool:
-        count = self._world.servers.count
-        return count(members) >= min(table.w, count(owners))
+        present = [one for one in ring.preference_list(partition) if self._comes_back(one, gone)]
+        volatile = [one for one in present if world.all_machines[one].volatile]
+        group = Group(frozenset(present), frozenset(), frozenset(volatile), ring.machines.count)
+        # With little space for hints, fallback nodes may refuse the put.
+        is_sloppy = table.sloppy and world.plan.config.hint_bytes_max == HINT_BYTES_MAX
+        need = needs.Write(table.w, is_sloppy, disks=disks_for(table.durability, table.w))
+        # While the partition moves, a strict put needs both the old and the new owners.
+        others = () if table.sloppy else ring.others(partition)
+        return all(
+            need.is_met(Replicas(frozenset(owners), frozenset(present).difference(owners)), group)
+            for owners in filter(None, (ring.owners(partition), others))
+        )
 
     def _exemption(self, ring: Ring, write: Write, gone: list[int]) -> Exemption | None:
         """Return why a put may fail although a write quorum is available, if it may."""
@@ -239,12 +220,6 @@ class WritabilityChecker:
         """
         machine = self._world.all_machines.get(member)
         return member not in gone and machine is not None and machine.should_run
-
-    def _are_enough(self, members: list[int], table: TablePlan, count: int) -> bool:
-        """Return whether these members form a write quorum for a set of ``count`` owners."""
-        w = min(table.w, count)
-        disks = sum(not self._world.all_machines[member].volatile for member in members)
-        return len(members) >= w and disks >= disk_acks_needed(int(table.durability), w)
 
     def _is_new(self, member: int, partition: int) -> bool:
         machine = self._world.all_machines[member]

@@ -1,0 +1,68 @@
+"""The causes for which a call may fail or be slow, and the classes of error that each explains."""
+
+from enum import Enum
+
+from kvorum.errors import (
+    KvorumError,
+    NoNodeReachable,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumNotMet,
+    Throttled,
+    TooManySiblings,
+    UnknownTable,
+)
+from kvorum.simulator.exemptions import Exemption
+
+_UNSERVED = (QuorumNotMet, OutcomeUnknown)
+
+
+class Cause(Enum):
+    """A description, the exemption that counts it, and the errors that it explains."""
+
+    NO_NODE = "the client reaches no node", Exemption.FAILED_REQUEST, (NoNodeReachable,)
+    TOO_FEW_DISKS = "too few nodes have a disk", Exemption.TOO_FEW_DISKS, _UNSERVED
+    TOO_FEW_NODES = "too few nodes are healthy", Exemption.FAILED_REQUEST, _UNSERVED
+    UNFIT_NODE = "a needed node has a bad disk or clock", Exemption.FAILED_REQUEST, (Overloaded,)
+    EMPTY_REPLICAS = "no healthy owner has data", Exemption.EMPTY_REPLICAS, (*_UNSERVED, Overloaded)
+    INTERRUPTED = "a node has failed during the write", Exemption.WAITING_PUT, (OutcomeUnknown,)
+    OVERTAKEN = "a later write has overtaken the write", Exemption.WAITING_PUT, (Overloaded,)
+    ELECTION = "the leader may just have failed", Exemption.FAILED_REQUEST, _UNSERVED
+    QUEUED = (
+        "an earlier write of the key was slow",
+        Exemption.QUEUED_WRITE,
+        (*_UNSERVED, Overloaded),
+    )
+    DISTANCE = "the nodes are too far apart for the timeout", Exemption.FAILED_REQUEST, _UNSERVED
+    OWN_HINTED_WRITE = "the client's own write is cut off", Exemption.OWN_HINTED_WRITE, _UNSERVED
+    LOST_REGION = (
+        "a region is being declared lost",
+        Exemption.FAILED_REQUEST,
+        (*_UNSERVED, Overloaded),
+    )
+
+    FULL_BUFFER = "a needed node is at its limit", Exemption.OVERLOAD, (*_UNSERVED, Overloaded)
+    FULL_HINTS = "a hint exceeds its limit", Exemption.OVERLOAD, (*_UNSERVED, Overloaded)
+    MANY_REQUESTS = (
+        "the limit of requests is reached",
+        Exemption.OVERLOAD,
+        (OutcomeUnknown, Overloaded),
+    )
+    MANY_SIBLINGS = "the limit of siblings is reached", Exemption.OVERLOAD, (TooManySiblings,)
+    RATE_LIMIT = "the table has a rate limit", Exemption.OVERLOAD, (Throttled, OutcomeUnknown)
+
+    DROPPING = (
+        "the drop has not reached all nodes",
+        Exemption.CONCURRENT_DROP,
+        (*_UNSERVED, UnknownTable),
+    )
+    DROPPED = "the table is dropped", None, (UnknownTable,)
+    # ``checks/data_loss.py`` names the exemption.
+    LOST_TABLE = "the table's settings are lost", None, (*_UNSERVED, UnknownTable)
+
+    def __init__(
+        self, text: str, exemption: Exemption | None, errors: tuple[type[KvorumError], ...]
+    ) -> None:
+        self.text = text
+        self.exemption = exemption
+        self.errors = errors

@@ -1,0 +1,69 @@
+"""Reports an error without a cause as ``unavailable``, and a needless wait as ``not prompt``."""
+
+from typing import TYPE_CHECKING, Final
+
+from kvorum.errors import KvorumError, NoNodeReachable, OutcomeUnknown, QuorumNotMet
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.causes import Cause
+from kvorum.simulator.checks.availability.diagnosis import Diagnosis
+from kvorum.simulator.checks.availability.past import Past
+from kvorum.simulator.plans.plan import SECOND
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+PROMPT_US: Final = SECOND  # The time that the manual allows a call on a healthy cluster.
+
+
+class AvailabilityChecker:
+    """Judges the calls that the workloads report."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self.past = Past(world)
+
+    def on_begin(self, call: Call) -> Call:
+        """Announce a call with one request, so that its effect on later calls is known."""
+        self.past.on_begin(call)
+        return call
+
+    def on_end(self, call: Call, error: KvorumError | None) -> None:
+        """Judge a call's error, or the time that a call with one request has taken."""
+        world = self._world
+        self.past.on_end(call, error)
+        if call.client.session.closed:
+            return  # The workload has ended the call.
+        took_ms = (world.schedule.now - call.began) // 1000
+        since = world.schedule.now - world.plan.stretched(PROMPT_US)
+        if error is not None:
+            if not self.excuses(call, error):
+                situation = self._diagnosis(call, call.began).situation
+                world.fail(
+                    f"unavailable: {call.text} has failed after {took_ms} ms, and nothing explains "
+                    f"{error!r}; {situation}"
+                )
+        elif call.request is not None and call.began < since and not self.may_wait(call, since):
+            situation = self._diagnosis(call, since).situation
+            world.fail(f"not prompt: {call.text} has taken {took_ms} ms; {situation}")
+
+    def excuses(self, call: Call, error: KvorumError) -> bool:
+        """Return whether a call's error has a cause, and count that cause."""
+        world, diagnosis = self._world, self._diagnosis(call, call.began)
+        cause = diagnosis.cause_of(type(error))
+        has_timed_out = world.schedule.now >= call.began + world.plan.client_timeout
+        if cause is None and isinstance(error, NoNodeReachable) and has_timed_out:
+            # A read that no node has served in time has this class too.
+            cause = diagnosis.cause_of(QuorumNotMet)
+        if cause is not None:
+            world.count(f"errors because {cause.text}")
+            world.exemptions.use(cause.exemption)
+        return cause is not None
+
+    def may_wait(self, call: Call, since: int) -> Cause | None:
+        """Return why a call could not complete between the time ``since`` and now, or None."""
+        return self._diagnosis(call, since).cause_of(
+            OutcomeUnknown if call.writes else QuorumNotMet
+        )
+
+    def _diagnosis(self, call: Call, since: int) -> Diagnosis:
+        return Diagnosis(self._world, self.past, call, since)

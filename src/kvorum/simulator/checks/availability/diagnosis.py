@@ -1,0 +1,252 @@
+"""Decides which of the causes in ``causes.py`` apply to a call."""
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
+
+from kvorum.base.durations import WITNESS_WAIT
+from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put
+from kvorum.errors import KvorumError
+from kvorum.model.tables import MAX_SIBLINGS
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.causes import Cause
+from kvorum.simulator.checks.availability.health import DELAYS, RECOVERY_US, is_long
+from kvorum.simulator.checks.availability.needs import Majority
+from kvorum.simulator.checks.availability.past import Past, record_of
+from kvorum.simulator.checks.availability.situation import Situation
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.runtime.troubles import ONGOING, Period, Trouble
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+# A client or a node may send a request to a node for this long after that node has become silent.
+NOTICE_US: Final = 2 * SECOND
+OF_WRITES: Final = (Trouble.BAD_DISK, Trouble.FULL_DISK, Trouble.AT_LIMIT, Trouble.LATE_SYNC)
+UNFIT: Final = (Trouble.BAD_DISK, Trouble.DAMAGED, Trouble.WRONG_CLOCK, Trouble.LATE_SYNC)
+# The messages that a call may need in sequence, if it connects, is forwarded and reads first.
+HOPS_MAX: Final = 12
+HINT_OVERHEAD_BYTES: Final = 300  # An upper bound on a hint's key, clock and addresses.
+
+
+class Diagnosis:
+    """The possible causes of one call's error or delay."""
+
+    def __init__(self, world: "World", past: Past, call: Call, since: int) -> None:
+        """Consider the period from ``since`` until now."""
+        self._world = world
+        self._past = past
+        self.call = call
+        topologies = past.topologies(since - world.plan.stretched(RECOVERY_US))
+        self.situation = Situation(world, call, since, topologies)
+        self._now = world.schedule.now
+        self._notice_us = world.plan.stretched(NOTICE_US)
+        self._timeout_us = min(
+            world.plan.client_timeout, world.plan.config.request_timeout_ms * 1000
+        )
+        self._is_slow = self._now - call.began >= self._timeout_us // 2
+
+    def cause_of(self, error: type[KvorumError]) -> Cause | None:
+        """Return the first cause that explains a class of error, and applies to the call."""
+        world, situation, table = self._world, self.situation, self.call.table
+        tests: dict[Cause, Callable[[], object]] = {
+            Cause.NO_NODE: lambda: not situation.reached(self._counts),
+            Cause.TOO_FEW_DISKS: self._lacks_only_disks,
+            Cause.FULL_BUFFER: lambda: self._lacks_node_with(Trouble.AT_LIMIT, Trouble.FULL_DISK),
+            Cause.TOO_FEW_NODES: lambda: not self.is_served,
+            Cause.UNFIT_NODE: lambda: self._lacks_node_with(*UNFIT),
+            Cause.EMPTY_REPLICAS: self._has_only_empty_owners,
+            Cause.INTERRUPTED: self._is_interrupted,
+            Cause.OVERTAKEN: lambda: self._is_interrupted() and self._has_later_write(),
+            Cause.ELECTION: self._may_await_election,
+            Cause.QUEUED: self._is_queued,
+            Cause.DISTANCE: self._is_too_far,
+            Cause.OWN_HINTED_WRITE: self._needs_own_hinted_write,
+            Cause.LOST_REGION: self._is_region_declared_lost,
+            Cause.FULL_HINTS: self._lacks_room_for_hint,
+            Cause.MANY_REQUESTS: self._has_many_requests,
+            Cause.MANY_SIBLINGS: self._has_many_siblings,
+            Cause.RATE_LIMIT: lambda: table in self._past.rate_limited,
+            Cause.DROPPING: self._overlaps_drop,
+            Cause.DROPPED: lambda: table in self._past.dropped_at,
+            Cause.LOST_TABLE: lambda: (
+                table and world.exemptions.use(world.data_loss.of_table(table))
+            ),
+        }
+        fitting = [cause for cause in tests if issubclass(error, cause.errors)]
+        return next((cause for cause in fitting if tests[cause]()), None)
+
+    # The nodes that the call needs.
+
+    def _counts(self, period: Period) -> bool:
+        """Return whether a trouble makes its node or link unusable for this call."""
+        trouble, call = period.trouble, self.call
+        # An atomic read may have to elect a leader, which writes.
+        if trouble is Trouble.NO_DATA or (
+            trouble in OF_WRITES and not (call.writes or self._is_atomic)
+        ):
+            return False
+        # A short delay explains only a timeout.
+        return trouble not in DELAYS or is_long(period) or self._is_slow
+
+    @cached_property
+    def _is_atomic(self) -> bool:
+        return any(isinstance(need, Majority) for need in self.call.needs)
+
+    @cached_property
+    def is_served(self) -> bool:
+        """Whether the nodes that the call needs have been healthy."""
+        return self.situation.is_served(self._counts)
+
+    def _lacks_only_disks(self) -> bool:
+        return not self.is_served and self.situation.is_served(self._counts, needs_disks=False)
+
+    def _lacks_node_with(self, *troubles: Trouble) -> bool:
+        """Return whether the call needs a node that has one of these troubles.
+
+        Fallback nodes take a write only from an owner, or if no owner responds.
+        """
+        situation = self.situation
+        with_owner = any(situation.is_served(self._counts, [one]) for one in situation.owners)
+        if self.is_served and (with_owner or not situation.owners):
+            return False
+        members = situation.owners if self.is_served else situation.members
+        periods = [period for member in members for period in situation.health.of_node(member)]
+        return any(one.trouble in troubles and self._counts(one) for one in periods)
+
+    def _has_only_empty_owners(self) -> bool:
+        """Return whether the owners must first learn from others which tombstones were removed."""
+        of_node = self.situation.health.of_node
+        for need in self.call.needs:
+            for replicas in self.situation.replicas(need):
+                periods = [of_node(owner) for owner in self.situation.ids(replicas.owners)]
+                is_empty = [any(one.trouble is Trouble.NO_DATA for one in own) for own in periods]
+                is_sick = [any(map(self._counts, own)) for own in periods]
+                if any(is_empty) and all(map(max, is_empty, is_sick)):
+                    return True
+        return False
+
+    # Failures that nobody could have avoided in time.
+
+    def _is_news(self, period: Period) -> bool:
+        """Return whether a trouble counts, and is not an outage that everybody knew of."""
+        is_outage = period.trouble in (Trouble.DOWN, Trouble.CUT) and period.ended == ONGOING
+        is_known = is_outage and period.began < self.call.began - self._notice_us
+        return self._counts(period) and not is_known
+
+    def _is_interrupted(self) -> bool:
+        """Return whether a write went to a node that then failed, or lost the nodes it needs."""
+        situation, put = self.situation, self.call.request
+        if not self.call.writes:
+            return False
+        if not isinstance(put, Put):
+            return any(map(self._is_news, situation.troubles(situation.members)))
+        carriers = self._past.sent_to[put.put_id]
+        if not carriers <= situation.owners:
+            carriers = carriers | situation.owners  # The put was forwarded.
+        if not all(situation.is_served(self._counts, [one]) for one in carriers):
+            carriers = carriers | situation.owners | situation.fallbacks
+        troubles = filter(self._is_news, situation.troubles(carriers))
+        if put.repeatable and self._own_writes() == [self.call]:
+            # Such a put moves to another node as soon as it can.
+            return any(one.changed_at >= self._now - self._notice_us for one in troubles)
+        return any(True for _ in troubles)
+
+    def _may_await_election(self) -> bool:
+        if not self._is_atomic:
+            return False
+        owners, machines = self.situation.owners, self._world.all_machines
+        troubles = list(filter(self._counts, self.situation.troubles(owners)))
+        # A node that has just started does not vote while another owner is unreachable.
+        started_at = max(machines[owner].started_at for owner in owners if owner in machines)
+        is_abstaining = self.call.began < started_at + WITNESS_WAIT.us + RECOVERY_US
+        return any(is_abstaining or self._is_news(one) for one in troubles)
+
+    def _is_too_far(self) -> bool:
+        hosts = (*self.situation.owners, *self.situation.contacts, self.call.client.host)
+        distance = max(self._world.plan.distance(one, other) for one in hosts for other in hosts)
+        return self._is_slow and HOPS_MAX * distance >= min(self._timeout_us, SECOND)
+
+    def _is_region_declared_lost(self) -> bool:
+        machines = self._world.all_machines
+        return any(
+            machines[one].is_declared_lost for one in self.situation.members if one in machines
+        )
+
+    # The client's other writes.
+
+    def _own_writes(self) -> list[Call]:
+        """Return the client's writes of the same record that overlap this one, and this one."""
+        call = self.call
+        writes = self._past.writes[record_of(call.request)] if isinstance(call.request, Put) else []
+        busy_until = self._past.busy_until
+        return [
+            one for one in writes if one.client is call.client and busy_until[one] >= call.began
+        ]
+
+    def _has_later_write(self) -> bool:
+        return self._own_writes()[-1:] != [self.call]
+
+    def _is_queued(self) -> bool:
+        """Return whether an earlier write, which is judged by itself, has left too little time."""
+        writes = self._own_writes()
+        earlier = writes[: writes.index(self.call)] if writes else []
+        turn_at = max([self._past.busy_until[write] for write in earlier], default=0)
+        return turn_at > max(self.call.began, self._now - self._world.plan.stretched(RECOVERY_US))
+
+    def _needs_own_hinted_write(self) -> bool:
+        call, request = self.call, self.call.request
+        if request is None or call.writes:
+            return False
+        holders = self._past.hinted_by[call.client.host, request.table, request.partition_key]
+        return any(not self.situation.is_served(self._counts, [holder]) for holder in holders)
+
+    # Limits. The amounts are upper bounds, which the simulator counts itself.
+
+    def _lacks_room_for_hint(self) -> bool:
+        put, world, config = self.call.request, self._world, self._world.plan.config
+        if not self.call.writes or self.situation.is_served(self._counts, uses_fallbacks=False):
+            return False
+        stored = max([one.node.hints.bytes for one in world.running], default=0)
+        values = [
+            len(write.request.value) + HINT_OVERHEAD_BYTES
+            for write in (self._past.writes[record_of(put)] if isinstance(put, Put) else [])
+            if isinstance(write.request, Put)
+        ]
+        needed = stored + sum(values) + HINT_OVERHEAD_BYTES
+        return needed > min(config.hint_bytes_max, config.hint_bytes_per_peer_max)
+
+    def _has_many_requests(self) -> bool:
+        """Return whether that many calls were open at once. An abandoned attempt stays open too."""
+        config = self._world.plan.config
+        periods = []
+        for call, until in self._past.busy_until.items():
+            may_be_abandoned = until - call.began >= RETRY_ATTEMPT_TIMEOUT_US
+            periods.append(
+                (call.began, until + may_be_abandoned * config.request_timeout_ms * 1000)
+            )
+        periods = [period for period in periods if period[1] >= self.call.began]
+        return any(
+            sum(began <= moment <= until for began, until in periods)
+            > config.requests_in_flight_max
+            for moment in {max(began, self.call.began) for began, _ in periods}
+        )
+
+    def _has_many_siblings(self) -> bool:
+        put = self.call.request
+        if not isinstance(put, Put):
+            return False
+        writes = self._past.writes[record_of(put)]
+        attempts = [
+            self._past.sent_to[one.request.put_id] for one in writes if isinstance(one.request, Put)
+        ]
+        return sum(map(len, attempts)) > MAX_SIBLINGS
+
+    def _overlaps_drop(self) -> bool:
+        """Return whether some nodes may know of the table's drop, while others do not."""
+        began = self._past.dropped_at.get(self.call.table)
+        if began is None:
+            return False
+        plan, members = self._world.plan, list(self._world.machines)
+        is_recent = self.call.began < began + plan.client_timeout + plan.stretched(RECOVERY_US)
+        return is_recent or any(map(self._counts, self.situation.troubles(members)))
