@@ -295,7 +295,6 @@ class Stage:
         self.run = Run(plan)
         self.world = self.run.world
         # Scripts cause failures on purpose, so failed requests are not violations.
-        self.world.fault_injected = True
         for machine in self.world.machines.values():
             if machine.name not in options.get("away", ""):
                 machine.start()

@@ -144,8 +144,6 @@ class World:
         # workload runs.
         self.points_open = False
         self.operations = 0
-        self.fault_injected = False  # Whether any fault has been injected.
-        self.crowded = False  # Whether any node's write buffer has been full.
         # Whether the faults have been healed, after which no new faults are injected.
         self.healed = False
         # The time that a workload has skipped by setting all clocks ahead, also for later machines.
@@ -483,7 +481,6 @@ class World:
 
     def note_point(self, name: str, machine: str) -> None:
         """Record that a fault point (a place in the node's code) has injected its fault."""
-        self.fault_injected = True
         self.points[name] += 1
         self.schedule.note(f"fault point {name}: {machine}")
         if name in REQUEST_FAULTS:
@@ -535,11 +532,6 @@ class World:
         return [
             self.all_machines[member] for member in found.replicas if found.may_miss_acknowledged
         ]
-
-    @property
-    def is_crowded(self) -> bool:
-        """Whether any write buffer has been full, or any running node has reported overload."""
-        return self.crowded or any(process.env.counters.overloads for process in self.running)
 
     @property
     def writable(self) -> bool:

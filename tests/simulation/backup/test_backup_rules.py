@@ -30,7 +30,6 @@ class Scene:
     def __init__(self):
         self.run = Run(Plan(1, 5, 3, 1, (DEFAULT, SEATS), backups=(0,)))
         self.world = self.run.world
-        self.world.fault_injected = True
         self.world.start()
         self.wait(1)
         self.run._make_tables()

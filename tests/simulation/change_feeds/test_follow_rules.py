@@ -259,7 +259,6 @@ def test_checker_does_not_compare_a_copy_with_the_response_of_a_fallback_node() 
     (key,) = consumer.copy
     (write,) = world.history.writes.values()
     (owner,) = world.owners_of(write.key)
-    world.fault_injected = True
     world.machines[owner].kill()
     assert isinstance(consumer._read(world.add_client(True), key).error, QuorumNotMet)
 

@@ -25,7 +25,6 @@ class Cluster(Stage):
         self.members = {"owner": follower, "other node": outsider}
         for member in self.members.values():
             self.dynamodb.put(member, "k")
-        self.world.fault_injected = True
         self.world.machines[self.leader].pause()
         self.frozen_at = self.world.schedule.now
 

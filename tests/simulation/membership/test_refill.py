@@ -47,7 +47,6 @@ def missing_after_refill() -> int:
     table = TablePlan("default", 1, 1, Durability.ONE)
     plan = Plan(seed=1, members=3, n=3, partitions=1, keys=RECORDS, tables=(table,))
     world = World(plan, Trace())
-    world.fault_injected = True
     world.start()
     client, schedule = world.add_client(), world.schedule
 

@@ -34,7 +34,6 @@ def cluster_with_an_empty_replica(lacking: int) -> World:
     )
     world = World(plan, Trace())
     # Tell the checkers to expect refusals, because one node is down and some writes need both.
-    world.fault_injected = True
     world.start()
     client = world.add_client()
     world.schedule.run_until(2 * SECOND)
@@ -136,7 +135,6 @@ def test_records_written_during_a_network_partition_cross_regions_once(seed: int
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
     )
     world = World(plan, Trace())
-    world.fault_injected = True
     world.start()
     clients = {member: world.add_client() for member in (1, 2)}
     world.schedule.run_until(5 * SECOND)

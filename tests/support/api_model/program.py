@@ -131,6 +131,10 @@ class Program(ABC):
     def is_healthy_since(self, time):
         return self.faults.is_healthy(time, self.now())
 
+    def explains(self, error, began):
+        """Return whether a fault explains the error of a step. A real cluster has no faults."""
+        return False
+
     def excuse_after_fault(self, exemption, since):
         """Excuse a violation, unless the cluster has been healthy since that time."""
         return self.excuse(exemption.when(not self.is_healthy_since(since)))
@@ -160,8 +164,8 @@ class Program(ABC):
             began = self.now()
             try:
                 return function()
-            except UNAVAILABLE:
-                if not self.excuse_after_fault(Exemption.FAILED_REQUEST, began):
+            except UNAVAILABLE as error:
+                if not self.explains(error, began):
                     raise
                 self.sleep(SECOND)
 
@@ -245,9 +249,7 @@ class Program(ABC):
     def _is_excused(self, error, table, began):
         if table.is_dropped and self._is_caused_by_drop(error, table):
             return self.excuse(Exemption.CONCURRENT_DROP)
-        if self.is_healthy_since(began):
-            return False
-        return self.excuse(Exemption.FAILED_REQUEST.when(isinstance(error, UNAVAILABLE)))
+        return isinstance(error, UNAVAILABLE) and self.explains(error, began)
 
     def _is_caused_by_drop(self, error, table):
         drop = table.drop

@@ -19,6 +19,9 @@ from kvorum.cli.framework import common_options
 from kvorum.client.locks import renewal
 from kvorum.errors import IncompleteReadWarning, OutcomeUnknown, Overloaded, UnknownTable
 from kvorum.importer import writer
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority, Read, Write
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import LONGEST_FAULT_US
 from kvorum.simulator.run import STARTUP_US, Result
@@ -32,7 +35,7 @@ from tests.support.api_model.interfaces.client import InterfaceClient
 from tests.support.api_model.interfaces.command_line import CommandLine
 from tests.support.api_model.model.history import SECOND, FaultPeriods
 from tests.support.api_model.plans import TYPES, draw_program
-from tests.support.api_model.program import Program
+from tests.support.api_model.program import CommandError, Program
 from tests.support.api_model.threads import Lock, Threads
 from tests.support.api_model.waiting import plans as waiting
 from tests.support.api_model.waiting.stopwatch import Stopwatch
@@ -104,6 +107,17 @@ class SimulatedProgram(Program):
         own = [one for one in self.plan.faults if one.kind not in ONE_CLIENT or one.node == number]
         return FaultPeriods(map(_period_of, own))
 
+    def explains(self, error, began):
+        """A step can use any client, key and quorum, so it needs all nodes."""
+        if isinstance(error.__cause__, CallFailed):  # ``Sdk`` has also judged each attempt.
+            return self.excuse_after_fault(Exemption.FAILED_REQUEST, began)
+        errors = [OutcomeUnknown(), Overloaded()] if isinstance(error, CommandError) else [error]
+        needs = (Read(self.n), Write(self.n, sloppy=False), *Majority)
+        calls = [Call("a step", client, needs, writes=True) for client in self.world.clients]
+        for call in calls:
+            call.began = began
+        return any(self.world.availability.excuses(call, one) for call in calls for one in errors)
+
     def step_of(self, kind):
         return partial(waiting.run_step, kind) if kind in waiting.KINDS else super().step_of(kind)
 
@@ -132,6 +146,7 @@ class SimulatedProgram(Program):
                 outcome.append(await sdk.call(operation, **request))
             except CallFailed as failure:
                 outcome.append(_error_of(failure))
+                outcome[0].__cause__ = failure
             wake()
 
         sdk.start(call())

@@ -73,9 +73,6 @@ class History(OutcomeObserver):
 
     @override
     def on_turn(self, process: "Process", buffered_before: int) -> None:
-        buffer = process.store.buffer
-        if buffer.bytes >= buffer.limit_bytes:
-            self._world.crowded = True
         check_memory_bounds(process, buffered_before)
         check_not_stuck(process)
         self._dead_ranges.on_turn(process, buffered_before)

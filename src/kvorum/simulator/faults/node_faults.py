@@ -239,7 +239,6 @@ FAULTS: Final[dict[str, FaultFunction]] = {
 
 def inject_fault(world: World, fault: PlannedFault) -> None:
     """Inject a planned fault, and record it in the trace."""
-    world.fault_injected = True
     done = FAULTS[fault.kind](world, fault, Random(fault.dice))
     if done:
         world.schedule.note(f"fault {fault.kind}: {done}")

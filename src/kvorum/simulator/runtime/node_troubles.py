@@ -66,13 +66,13 @@ class NodeTroubles(TroubleLog):
             )
             if self._lacks_data and not node.catch_up.count:
                 self._lacks_data = bool(node.partitions.initializing or node.partitions.stale)
-        error_us = machine.skew + machine.clock_error - machine.world.skipped_us
+        error_us = machine.skew + machine.clock_error
         state = (
             is_down,
             has_bad_disk,
             self._lacks_data,
             is_damaged,
-            abs(error_us) > plan.config.max_clock_skew_ms * 500,
+            abs(error_us - machine.world.skipped_us) > plan.config.max_clock_skew_ms * 500,
             is_at_limit,
             is_full,
         )
@@ -80,6 +80,6 @@ class NodeTroubles(TroubleLog):
             self._state = state
             for trouble, is_present in zip(_OBSERVED, state, strict=True):
                 self.set(trouble, is_present, machine.world.schedule.now)
-        if error_us != self._skew:
+        if error_us != self._skew:  # The clock has jumped.
             self._skew = error_us
             self.note(Trouble.WRONG_CLOCK, machine.world.schedule.now, machine.world.schedule.now)

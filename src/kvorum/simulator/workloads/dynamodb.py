@@ -13,7 +13,6 @@ from kvorum.simulator.checks.dynamodb.availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb.history import DynamoHistory
 from kvorum.simulator.checks.dynamodb.interruptions import Interruptions
 from kvorum.simulator.checks.dynamodb.leftovers import leftovers, surplus_claims
-from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.simulation import World
@@ -30,7 +29,6 @@ from kvorum.simulator.workloads.dynamodb_calls import (
 from kvorum.simulator.workloads.dynamodb_sdk import (
     RETRIED,
     SCRIPT_TIMEOUT_US,
-    UNCERTAIN,
     CallFailed,
     Sdk,
     definitions,
@@ -133,10 +131,6 @@ class DynamoWorkload:
         except CallFailed as failure:
             if failure.name not in (*RETRIED, *CONFLICTS, CONDITION_FAILED):
                 self._world.fail(f"unexpected error: {work} has failed with {failure}")
-            elif failure.name in RETRIED:
-                self._world.exemptions.use(
-                    Exemption.FAILED_REQUEST if failure.name in UNCERTAIN else Exemption.OVERLOAD
-                )
             in_transaction = any(len(write.keys) > 1 for write in self.history.by_key.get(key, ()))
             if failure.name == CONFLICTS[0] and key and not in_transaction:
                 self._world.fail(f"false conflict: {work} cannot have met a transaction")
@@ -144,6 +138,7 @@ class DynamoWorkload:
     async def _limit_rate(self, sdk: Sdk, table: str, random: Random) -> None:
         """Limit a table's request rate until the faults end."""
         limit = random.choice(RATE_LIMITS)
+        self._world.availability.past.rate_limited.add("")  # A call can use several tables.
         await sdk.insist("ConfigureStorage", TableName=table, Limits=[[REQUESTS, limit]])
         while not self._world.healed:
             await sdk.sleep(POLL_INTERVAL_US)

@@ -5,8 +5,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from kvorum.base.durations import FREEZE_BACKLOG
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled
+from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.needs import Majority
 from kvorum.simulator.checks.dynamodb.interruptions import WriteAttempt, written_items
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
@@ -20,7 +23,12 @@ FIRST_BACKOFF_US: Final = 50_000
 NO_RESPONSE: Final = "NoResponse"
 # After these errors, the attempt may have taken effect, or may still do so.
 UNCERTAIN: Final = (NO_RESPONSE, "InternalServerError", "ServiceUnavailable")
-RETRIED: Final = (*UNCERTAIN, "ThrottlingException", "ProvisionedThroughputExceededException")
+# The errors that an SDK retries, each with the class whose causes can explain it.
+NATIVE_ERRORS: Final[dict[str, type[KvorumError]]] = dict.fromkeys(UNCERTAIN, OutcomeUnknown) | {
+    "ThrottlingException": Overloaded,
+    "ProvisionedThroughputExceededException": Throttled,
+}
+RETRIED: Final = tuple(NATIVE_ERRORS)
 UNPROCESSED: Final = {"BatchGetItem": "UnprocessedKeys", "BatchWriteItem": "UnprocessedItems"}
 SCRIPT_TIMEOUT_US: Final = 300 * SECOND
 ITEM_WRITES: Final = "dynamodb attempts to write an item"  # A key of ``World.counts``.
@@ -92,15 +100,21 @@ class Sdk(CoroutineClient):
         request.repeatable = False
         request.timeout = self._attempt_timeout
         began = self.now()
+        # A node refuses writes for a while after a pause, or after a jump of its clock.
+        text, needs = f"{query.operation} on member {target}", (Majority.OF_OWNERS,)
+        call = Call(text, self._io, needs, writes=True, target=target, settle_us=FREEZE_BACKLOG.us)
         try:
             answer = await self.run(request)
         except KvorumError as error:
             self._check_promptness(query, target, began, False)
+            self._world.availability.on_end(call, OutcomeUnknown(str(error)))
             return NO_RESPONSE, str(error)
         self._check_promptness(query, target, began, answer.status < 500)
         document = msgspec.json.decode(answer.body or b"{}")  # TagResource returns no body.
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
         world = self._world
+        if name in NATIVE_ERRORS:
+            world.availability.on_end(call, NATIVE_ERRORS[name](f"{name}: {document}"))
         if name == "ResourceNotFoundException" and world.exemptions.use(
             world.data_loss.of_denial(world.all_machines[target])
         ):

@@ -115,10 +115,15 @@ class Scene:
                 began = self.began
             elif not isinstance(error, (*UNAVAILABLE, kvorum.LockLost)):
                 raise
-            is_disturbed = not program.stopwatch.is_healthy(host, began)
-            is_loss = isinstance(error, kvorum.LockLost)
-            exemption = Exemption.INTERRUPTED_LOCK if is_loss else Exemption.FAILED_REQUEST
-            if not program.excuse(exemption.when(is_disturbed)):
+            if isinstance(error, UNAVAILABLE):
+                is_excused = program.explains(error, began)
+            else:
+                is_loss = isinstance(error, kvorum.LockLost)
+                exemption = Exemption.INTERRUPTED_LOCK if is_loss else Exemption.FAILED_REQUEST
+                is_excused = program.excuse(
+                    exemption.when(not program.stopwatch.is_healthy(host, began))
+                )
+            if not is_excused:
                 raise
 
     def cancel_later(self, delay_us, is_due=lambda: True):

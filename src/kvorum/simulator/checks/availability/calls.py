@@ -24,6 +24,8 @@ class Call:
     request: Request[Any] | None = None
     writes: bool = False
     target: int = 0  # The only member that may serve the call, or 0 for any member.
+    # The time that the call needs after a trouble, beyond the recovery of the nodes.
+    settle_us: int = 0
     began: int = field(init=False)
 
     def __post_init__(self) -> None:

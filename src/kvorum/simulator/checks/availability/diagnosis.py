@@ -37,6 +37,7 @@ class Diagnosis:
         self._world = world
         self._past = past
         self.call = call
+        since -= call.settle_us
         topologies = past.topologies(since - world.plan.stretched(RECOVERY_US))
         self.situation = Situation(world, call, since, topologies)
         self._now = world.schedule.now
