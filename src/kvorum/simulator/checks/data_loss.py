@@ -5,8 +5,9 @@ method ``of_...`` returns the exemption that excuses the loss, or None if the da
 survived. ``runtime/ledger.py`` has the losses.
 """
 
+from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
+# The losses after which a node starts with an empty store, so that it knows when it has recovered.
+EMPTYING: Final = Cause.NEW_DISK | Cause.REFILL | Cause.MEMORY
+
 
 def _is_catching_up(process: "Process", groups: RaftGroups, partition: int) -> bool:
     """Return whether a replica is new, or has discarded its changes. This opens no log."""
@@ -38,6 +42,21 @@ def _is_catching_up(process: "Process", groups: RaftGroups, partition: int) -> b
     else:
         return False
     return history.joined_at != 0 if history.was_voting else not is_voting
+
+
+def _is_refilled(process: "Process", groups: RaftGroups, partition: int) -> bool:
+    """Return whether an owner has caught up with a partition's records and log, and votes again."""
+    log, partitions = groups.loaded(partition), process.node.partitions
+    return (
+        groups.me in groups.ring.owners(partition)
+        and not (partitions.awaiting or partitions.not_ready)
+        and (log is None or log.is_voting)
+        and not _is_catching_up(process, groups, partition)
+    )
+
+
+def _groups_of(process: "Process") -> list[RaftGroups]:
+    return [one.groups for one in process.node.features if isinstance(one, AtomicTables)]
 
 
 def _replicas_in(topology: Topology, partition: int) -> set[int]:
@@ -56,15 +75,28 @@ class DataLoss:
         self._abandoned: dict[Write, Exemption] = {}
         # By partition, when it last lost a store while another replica was catching up.
         self._uncopied_at: dict[int, int] = {}
+        # By machine and partition: when a loss emptied the store, and when it was seen refilled.
+        self._refills: defaultdict[tuple[Machine, int], dict[int, int]] = defaultdict(dict)
 
     # Raft logs, with their votes and changes.
+
+    def on_loss(self, machine: "Machine") -> None:
+        """Note which other machines have recovered from their own losses before this one."""
+        for process in self._world.running:
+            losses = self._ledger.losses(process.machine)
+            if process.machine is machine or not losses or losses[-1].cause not in EMPTYING:
+                continue
+            for groups in _groups_of(process):
+                for partition in range(groups.ring.partitions):
+                    if _is_refilled(process, groups, partition):
+                        refills = self._refills[process.machine, partition]
+                        refills.setdefault(losses[-1].at, self._world.schedule.now)
 
     def on_store_lost(self, machine: "Machine") -> None:
         for process in self._world.running:
             if process.machine is machine:
                 continue
-            features = [one for one in process.node.features if isinstance(one, AtomicTables)]
-            for groups in (one.groups for one in features):
+            for groups in _groups_of(process):
                 for partition in groups.partitions:
                     owners = groups.ring.owners(partition)
                     is_shared = groups.me in owners and machine.member in owners
@@ -76,10 +108,10 @@ class DataLoss:
         partition = self._world.ring.partition_of_engine_key(key)
         return Exemption.UNCOPIED_CHANGES.when(written_at < self._uncopied_at.get(partition, 0))
 
-    def of_feed(self) -> Exemption | None:
-        """Return why a change feed may report a gap."""
+    def of_feed(self, position_at: int = 0) -> Exemption | None:
+        """Return why a feed may report a gap, if it needs only the changes from a time on."""
         were_new = any(one.forgot_changes_early for one in self._world.all_machines.values())
-        is_uncopied = were_new or bool(self._uncopied_at)
+        is_uncopied = were_new or any(position_at < at for at in self._uncopied_at.values())
         return self.of_any_log() or Exemption.UNCOPIED_CHANGES.when(is_uncopied)
 
     def _replicas(self, partition: int) -> "list[Machine]":
@@ -107,20 +139,35 @@ class DataLoss:
         has_no_witness = not all(one.is_revealed for one in self.silent_rollbacks(partition))
         return (
             self._of_majority(partition, key, FOREVER)
-            or self.of_failover()
+            or self.of_primary_region()
             or Exemption.ROLLED_BACK_VOTER.when(has_no_witness)
         )
 
     def _of_majority(self, partition: int, key: bytes, before: int) -> Exemption | None:
+        """Return whether most replicas have lacked their data at the same time."""
+        replicas = [one for one in self._replicas(partition) if not one.is_declared_lost]
+        times = {loss.at for one in replicas for loss in self._ledger.losses(one, key)}
+        verdicts = (
+            self._of_damaged([one for one in replicas if self._lacks_data(one, partition, key, at)])
+            for at in sorted(times, reverse=True)
+            if at < before
+        )
+        return next(filter(None, verdicts), None)
+
+    def _lacks_data(self, machine: "Machine", partition: int, key: bytes, at: int) -> bool:
+        """Return whether a replica had a loss by the time ``at`` that no refill had repaired."""
+        refills = self._refills[machine, partition].items()
+        repaired_until = max((emptied for emptied, seen in refills if seen <= at), default=-1)
+        return any(repaired_until < loss.at <= at for loss in self._ledger.losses(machine, key))
+
+    def _of_damaged(self, machines: "list[Machine]") -> Exemption | None:
         world = self._world
+        is_spread = bool(world.plan.servers) and not world.plan.placed_by_node
         # The region of each damaged replica. A machine has only one replica at a time.
-        damaged: dict[int, str] = {}
-        for machine in self._replicas(partition):
-            damage = [one for one in self._ledger.losses(machine, key) if one.at < before]
-            if damage and not machine.is_declared_lost:
-                is_spread = bool(world.plan.servers) and not world.plan.placed_by_node
-                place = world.server_of(machine.name) if is_spread else machine.member
-                damaged[place] = machine.region
+        damaged = {
+            world.server_of(machine.name) if is_spread else machine.member: machine.region
+            for machine in machines
+        }
         regions = list(damaged.values())
         most = max(map(regions.count, regions), default=0)
         if most <= world.plan.n // 2:
@@ -147,7 +194,7 @@ class DataLoss:
         world = self._world
         if name == DEFAULT_TABLE:
             return None
-        if world.lost_regions.may_have_tables:
+        if world.lost_regions.may_have_had_alone(name):
             return Exemption.FAILOVER
         founders = [one for one in world.machines.values() if one.member <= world.plan.members]
         return Exemption.LOST_METADATA.when(
@@ -210,6 +257,11 @@ class DataLoss:
 
     def of_failover(self, until: int = FOREVER) -> Exemption | None:
         return Exemption.FAILOVER.when(0 <= self._world.lost_regions.declared_at <= until)
+
+    def of_primary_region(self, since: int = 0) -> Exemption | None:
+        """Return whether a failover may have lost the atomic writes of the time ``since``."""
+        lost = self._world.lost_regions
+        return Exemption.FAILOVER.when(since <= lost.fenced_at and lost.includes_primary)
 
     def of_region(self, machine: "Machine") -> Exemption | None:
         return Exemption.FAILOVER.when(machine.is_declared_lost)
@@ -314,16 +366,21 @@ class DataLoss:
     # Consumers.
 
     def of_consumer(self) -> Exemption | None:
-        """Return why a consumer may report that its receipts or its lease were lost."""
+        """Return why a consumer may report that its receipts or its lease were lost.
+
+        It knows only of whole disks, so the loss of single records is no cause.
+        """
         world = self._world
-        causes = (BUFFERED if world.plan.volatile else SYNCED) | Cause.SET_ASIDE
+        causes = BUFFERED if world.plan.volatile else SYNCED
         machines = world.all_machines.values()
-        losses = {one: self._ledger.losses(one, None, causes=causes) for one in machines}
-        struck = [one for one in machines if losses[one] or one.is_declared_lost]
+        struck = Counter(
+            one.region
+            for one in machines
+            if one.is_forgotten or self._ledger.losses(one, causes=causes)
+        )
         owners = min(one.fewest_owners(bytes(16), 0) for one in machines)
-        is_silent = any(loss.is_silent for each in losses.values() for loss in each)
         return self.of_failover() or Exemption.LOST_RECEIPT.when(
-            is_silent or len(struck) > min(world.plan.n, owners) // 2
+            max(struck.values(), default=0) > min(world.plan.n, owners) // 2
         )
 
     def of_receipt(self, key: bytes, stored_at: "dict[Machine, int]") -> Exemption | None:
@@ -380,6 +437,22 @@ class DataLoss:
         )
 
     def of_backup(self) -> Exemption | None:
-        """Return why a cluster may have no complete backup although all faults are healed."""
-        is_damaged = any(process.store.buffer.quarantined() for process in self._world.running)
-        return Exemption.BACKUP_OF_DAMAGE.when(is_damaged)
+        """Return why a cluster may have no complete backup although all faults are healed.
+
+        That takes damaged records in one partition, on as many nodes as a write needs.
+        """
+        world = self._world
+        damaged: defaultdict[int, set[int]] = defaultdict(set)
+        for process in world.running:
+            for key in (
+                process.store.buffer.quarantined() if process.machine.has_damaged_files else ()
+            ):
+                damaged[world.ring.partition_of_engine_key(key)].add(process.machine.member)
+        rings = (world.ring, *world.remote_rings)
+        w = min(table.w for table in world.plan.tables)
+        return Exemption.BACKUP_OF_DAMAGE.when(
+            any(
+                len(members) >= min(w, *[len(ring.owners(partition)) for ring in rings])
+                for partition, members in damaged.items()
+            )
+        )

@@ -742,6 +742,7 @@ class History(OutcomeObserver):
         """End the copies that a loss covers. ``on_death`` handles the loss of unsynced writes."""
         if loss.cause not in SYNCED | Cause.SET_ASIDE:
             return
+        self._world.data_loss.on_loss(machine)
         if self._world.atomic is not None:
             self._world.atomic.check_before_loss()
         if loss.cause is Cause.ROLLBACK:

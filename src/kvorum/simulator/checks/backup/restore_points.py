@@ -173,7 +173,9 @@ class RestorePointChecker:
         lost_regions = {machine.region for machine in world.lost_regions.machines.values()}
         lost_regions.update(*[lost for lifetime, lost in self.services if ended in lifetime])
         if (failover := world.data_loss.of_failover(ended)) and (
-            is_atomic or write.acked_at == NEVER or write.region in lost_regions
+            (is_atomic and world.data_loss.of_primary_region())
+            or write.acked_at == NEVER
+            or write.region in lost_regions
         ):
             return failover
         return world.data_loss.of_any_copy(

@@ -4,7 +4,7 @@ The checker compares what clients have seen: the outcomes of writes, and the cha
 have received (``workloads/feeds.py``). Every write has a value of its own.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
@@ -45,6 +45,11 @@ class Subscription:
     # The index of each key's latest change. It is cleared when the table is recreated.
     indexes: dict[bytes, int] = field(default_factory=dict)
 
+    @property
+    def starts_at(self) -> int:
+        """The earliest time whose changes the consumer may need."""
+        return 0 if self.from_oldest else self.opened_at
+
 
 def _shown(values: list[bytes]) -> str:
     return ", ".join(value.decode().rstrip() for value in sorted(values)[:5])
@@ -57,8 +62,14 @@ class FeedChecker:
         self._world = world
         self.acknowledged: dict[bytes, FeedWrite] = {}  # By value.
         self._sent_bytes: Counter[str] = Counter()  # The most space that each table's changes take.
+        # By table and value: when each write was sent, whatever its outcome.
+        self._sent_at: defaultdict[str, dict[bytes, int]] = defaultdict(dict)
+        self._expiring: set[bytes] = set()  # The values that cause a second change.
 
     def on_sent(self, table: str, value: bytes, expires: bool) -> None:
+        self._sent_at[table][value] = self._world.schedule.now
+        if expires:
+            self._expiring.add(value)
         # The key's next entry repeats the value as the previous one.
         self._sent_bytes[table] += 2 * len(value) + (1 + expires) * ENTRY_OVERHEAD_BYTES
 
@@ -68,9 +79,34 @@ class FeedChecker:
         needed = sum(min(size, other) for other in self._sent_bytes.values())
         return needed > RETAINED_CHANGES_BYTES.value
 
-    def _trimming(self, table: str, written_at: int = 0) -> Exemption | None:
+    def _trimming(self, table: str, written_at: int) -> Exemption | None:
         is_old = self._world.expiry.may_be_older(written_at, RETENTION_US.value)
         return Exemption.TRIMMED_CHANGES.when(is_old or self.may_exceed_retention(table))
+
+    def _trimming_ahead(self, subscription: Subscription) -> Exemption | None:
+        """Return whether a change that the consumer has yet to receive may have been trimmed."""
+        times = [
+            sent_at
+            for value, sent_at in self._sent_at[subscription.table].items()
+            if value in self._expiring
+            or not (value in subscription.values or self._precedes(value, subscription))
+        ]
+        return self._trimming(subscription.table, min(times)) if times else None
+
+    def _precedes(self, value: bytes, subscription: Subscription) -> bool:
+        """Return whether a write was acknowledged before the start of a consumer's feed."""
+        write = self.acknowledged.get(value)
+        return write is not None and write.acked_at < subscription.starts_at
+
+    def _follows_delivery(self, write: FeedWrite, subscription: Subscription) -> bool:
+        """Return whether the consumer has received an earlier change of a write's key."""
+        received = [self.acknowledged.get(value) for value in subscription.values]
+        return any(
+            (earlier.table_id, earlier.key) == (write.table_id, write.key)
+            and earlier.acked_at < write.sent_at
+            for earlier in received
+            if earlier is not None
+        )
 
     def _lost_log(self, table_id: bytes, key: bytes) -> Exemption | None:
         """Return why a key's Raft log may have forgotten entries or reused their indexes."""
@@ -88,14 +124,14 @@ class FeedChecker:
         write, problem = self.acknowledged.get(value), ""
         if change.index <= subscription.indexes.get(change.key, 0):
             problem = f"{prefix} twice or out of order"
-        elif not subscription.from_oldest and write and write.acked_at < subscription.opened_at:
+        elif self._precedes(value, subscription):
             problem = f"{prefix}, which was acknowledged before the feed was opened"
         if problem:
             loss = (
                 self._lost_log(write.table_id, write.key) if write else world.data_loss.of_any_log()
             )
             world.fail_unless(
-                loss or self._world.data_loss.of_failover(),
+                loss or world.data_loss.of_primary_region(subscription.opened_at),
                 f"{subscription.table}/{change.key.decode()}",
                 problem,
             )
@@ -107,9 +143,9 @@ class FeedChecker:
         world = self._world
         world.count("feed gaps reported")
         world.fail_unless(
-            self._world.data_loss.of_failover()
-            or world.data_loss.of_feed()
-            or self._trimming(subscription.table),
+            world.data_loss.of_primary_region(subscription.opened_at)
+            or world.data_loss.of_feed(subscription.starts_at)
+            or self._trimming_ahead(subscription),
             subscription.table,
             f"feed: a consumer of {subscription.table} got a gap without cause: {error}",
         )
@@ -133,8 +169,9 @@ class FeedChecker:
                 continue
             exemption = self._lost_log(table_id, write.key)
             if is_earlier or value not in surviving:
-                exemption = exemption or self._world.data_loss.of_failover()
-            if is_earlier:
+                exemption = exemption or self._world.data_loss.of_primary_region(write.sent_at)
+            # A feed can begin after the oldest changes, but must report a gap in its middle.
+            if is_earlier and not self._follows_delivery(write, subscription):
                 key = engine_key(self._world.ring.hash_key, table_id, write.key, b"")
                 exemption = exemption or self._trimming(table, write.sent_at)
                 exemption = exemption or self._world.data_loss.of_change(key, write.sent_at)
@@ -152,9 +189,9 @@ class FeedChecker:
             if write.expires and write.key not in subscription.expired_keys:
                 self._world.fail_unless(
                     self._lost_log(write.table_id, write.key)
-                    or self._world.data_loss.of_failover()
+                    or self._world.data_loss.of_primary_region(write.sent_at)
                     or self._trimming(subscription.table, write.sent_at)
-                    or self._world.expiry.uncorrectable_clocks,
+                    or self._world.expiry.of_wrong_clocks(write.sent_at),
                     f"{subscription.table}/{write.key.decode()}",
                     f"feed: the expiry of {write.key.decode()} was not delivered in time",
                 )

@@ -9,8 +9,9 @@ continues as a separate cluster, and no write may cross between the two clusters
 
 from typing import TYPE_CHECKING
 
+from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.simulator.checks.key_history import AcknowledgedCopy, WrittenVersion
+from kvorum.simulator.checks.key_history import FOREVER, AcknowledgedCopy, WrittenVersion
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -32,8 +33,10 @@ class LostRegionChecker:
         # When the last surviving member learned that a region was declared lost, or -1.
         self._known_at = -1
         self.declared_at = -1  # When a region was first declared lost, or -1.
-        # Whether a lost region might have had tables that were unknown to all surviving nodes.
-        self.may_have_tables = False
+        # When the lost regions were seen to have stopped serving, after all faults were healed.
+        self.fenced_at = FOREVER
+        # For each declaration: the names of the tables that the surviving nodes knew at the time.
+        self._surviving_tables: list[set[str]] = []
 
     def on_topology(self, before: Topology, topology: Topology) -> None:
         """Record the regions that the newest topology declares lost."""
@@ -51,14 +54,24 @@ class LostRegionChecker:
                 self.declared_at = self._world.schedule.now
             self._informed.clear()
             self._known_at = -1
-            self.may_have_tables |= self._has_tables_alone()
+            registries = [process.node.registry for process in self._world.running]
+            self._surviving_tables.append(
+                {one.name for each in registries for one in each.tables()}
+            )
 
-    def _has_tables_alone(self) -> bool:
-        """Return whether clients have written to a table that no surviving node knows."""
-        world = self._world
-        known = {table.name for source in world.running for table in source.node.registry.tables()}
-        written = {source.table.name for source in world.history.writes.values()}
-        return not written <= {*known, *world.checks.drop_begun}
+    def may_have_had_alone(self, table: str) -> bool:
+        """Return whether a table may have been known only to a region that was declared lost."""
+        return any(table not in known for known in self._surviving_tables)
+
+    @property
+    def includes_primary(self) -> bool:
+        """Whether a lost region has been the primary one, perhaps of a separate cluster."""
+        own = [machine.newest_topology for machine in self.machines.values()]
+        primaries = {
+            primary_region_of(topology.members, topology.voters)
+            for topology in (*self._world.topologies_seen.values(), *own)
+        }
+        return not primaries.isdisjoint(self._world.ring.topology.removals)
 
     def heard(self, machine: "Machine", topology: Topology) -> None:
         """Record that a node has learned of a topology, which may declare regions lost."""
@@ -97,6 +110,7 @@ class LostRegionChecker:
             return
         world = self._world
         world.new_progress().resolve(self._unsettled)
+        self.fenced_at = world.schedule.now
         for machine in self.machines.values():
             process = machine.process
             if process is None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.model.records.record import Value
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US, TOLERANCE_US
-from kvorum.simulator.checks.key_history import WrittenVersion
+from kvorum.simulator.checks.key_history import FOREVER, WrittenVersion
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import EPOCH
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
 # The largest error that a corrected time can have, which takes very slow and uneven network paths.
 RESIDUE_MAX_US: Final = ROUND_TRIP_MAX_US + TOLERANCE_US
+# All nodes have compared their clocks again this long after the faults were healed.
+AGREEMENT_US: Final = 5 * SECOND
+WATCH_INTERVAL_US: Final = SECOND // 2
 
 
 class ExpiryChecker:
@@ -33,6 +36,7 @@ class ExpiryChecker:
         self.wrong_member = 0  # The member whose wrong clock the peers must correct, if any.
         # How much of that clock's error can remain in each direction.
         self._residue_ahead_us = self._residue_behind_us = 0
+        self._agreed_at = FOREVER  # From when clocks that were far off have no effect any more.
 
     def on_wrong_clock(self, member: int, error: int) -> None:
         self.wrong_member = member
@@ -50,6 +54,17 @@ class ExpiryChecker:
     def on_clock_set(self, skew: int) -> None:
         self._max_ahead_us = max(self._max_ahead_us, skew)
         self._max_behind_us = max(self._max_behind_us, -skew)
+        if self.uncorrectable_clocks:
+            self._agreed_at = FOREVER
+            self._await_healing()
+
+    def _await_healing(self) -> None:
+        """A repaired clock is not enough, because a node remembers the clocks of silent peers."""
+        world = self._world
+        if world.healed and not any(machine.skew for machine in world.machines.values()):
+            self._agreed_at = world.schedule.now + AGREEMENT_US
+        else:
+            world.schedule.after(WATCH_INTERVAL_US, self._await_healing)
 
     @property
     def clock_spread_us(self) -> int:
@@ -115,17 +130,33 @@ class ExpiryChecker:
                     f"{early} us before any clock reaches its expiry time"
                 )
             elif expiry > EPOCH + self._world.schedule.now + allowed_us + self._residue_ahead_us:
-                self._world.exemptions.use(self.uncorrectable_clocks, name)
+                # Only a clock that has met the value while it was wrong can have ended it.
+                is_reached = expiry <= EPOCH + self._agreed_at + self._ahead_us
+                self._world.fail_unless(
+                    self.of_wrong_clocks(version.created_at) if is_reached else None,
+                    name,
+                    f"expired early: a get of {name} reports {version.write.text} as expired, "
+                    "although no clock was that far ahead during its life",
+                )
         elif expiry <= EPOCH + started_at - self._behind_us:
             late = EPOCH + started_at - self._behind_us - expiry
             self._world.fail_unless(
-                self.uncorrectable_clocks,
+                self.of_wrong_clocks(started_at),
                 name,
                 f"outlived: a get of {name} returned {version.write.text}, although it began "
                 f"{late} us after every clock had passed the expiry time",
             )
         elif expiry <= EPOCH + started_at - allowed_us - self._residue_behind_us:
-            self._world.exemptions.use(self.uncorrectable_clocks, name)
+            self._world.fail_unless(
+                self.of_wrong_clocks(started_at),
+                name,
+                f"outlived: a get of {name} returned {version.write.text}, although it began "
+                "after the expiry time, and all clocks were right",
+            )
+
+    def of_wrong_clocks(self, at: int) -> Exemption | None:
+        """Like ``uncorrectable_clocks``, but not for a time at which all clocks agreed again."""
+        return self.uncorrectable_clocks if at <= self._agreed_at else None
 
     @property
     def uncorrectable_clocks(self) -> Exemption | None:

@@ -77,4 +77,4 @@ class RefusedWriteChecker:
         """
         world = self._world
         key = engine_key(world.ring.hash_key, request.table_id, request.partition_key, b"")
-        return world.data_loss.of_failover() or world.data_loss.of_atomic_key(key)
+        return world.data_loss.of_primary_region() or world.data_loss.of_atomic_key(key)
