@@ -49,3 +49,16 @@ def test_native_client_writes_ordinary_tables_through_the_other_nodes() -> None:
         for key in KEYS:
             table.put(key, b"ann")
         assert {found.value for found in table.get_many(KEYS)} == {b"ann"}
+
+
+def test_node_that_cannot_write_still_serves_reads_while_tombstones_are_due() -> None:
+    with Cluster() as cluster:
+        table = cluster.client().table("default")
+        table.put_many((key, b"ann") for key in KEYS)
+        table.put_many((f"other {key}", b"bob") for key in KEYS)
+        table.delete_many([f"other {key}" for key in KEYS])
+        cluster._machine("a").disk.free_bytes = 0
+        table.put("first", b"refused by a")
+        cluster.sleep(30)
+        cluster.kill("b")
+        assert {found.value for found in table.get_many(KEYS)} == {b"ann"}

@@ -288,7 +288,11 @@ class ReapGenerations:
         partition = query.partition
         if not 0 <= partition < self._partitions.ring.partitions:
             return None
-        return self.state_of(partition)
+        state = self.state_of(partition)
+        # This node could not enter the generation of a new round, and its replica would then be
+        # unreadable for the nodes that have entered it. This response ends the round.
+        state.adopted &= not self._shared.store.buffer.has_storage_fault
+        return state
 
     def state_of(self, partition: int) -> GenerationState:
         """Return the message that reports this node's reap generation for a partition."""

@@ -73,7 +73,8 @@ class GenerationState(Message, tag=72):
     # Identifies the last round of tombstone removal that actually removed data, or 0 if none is
     # known.
     dropped: NonNegative
-    adopted: bool = True  # False if the sender does not serve the partition yet.
+    # False if the sender does not serve the partition yet, or cannot store a new generation.
+    adopted: bool = True
 
 
 class ReapPrepare(Message, tag=73):
