@@ -476,6 +476,9 @@ class World:
         if not self.exemptions.use(exemption, subject):
             self.fail(text)
 
+    def observe(self, machine: Machine) -> None:
+        self.availability.observe(machine)
+
     def count(self, what: str) -> None:
         self.counts[what] += 1
 

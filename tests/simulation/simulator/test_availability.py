@@ -68,11 +68,11 @@ def test_quorum_must_be_connected(world):
     assert excused_errors(world) == {QuorumNotMet}
 
 
-def test_full_disks_explain_no_failed_read(world):
+def test_failing_disks_do_not_explain_that_no_node_responds(world):
     for machine in world.machines.values():
-        machine.disk.free_bytes = 0
+        machine.disk.fail_append = True
     wait(world, 2)
-    assert excused_errors(world) == set()
+    assert excused_errors(world) == {Overloaded, QuorumNotMet}
 
 
 @pytest.mark.parametrize(

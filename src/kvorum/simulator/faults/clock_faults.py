@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from kvorum.protocol.clock_monitor import TimeBasis
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.simulation import World
@@ -39,6 +40,7 @@ def wrong_clock(world: World, fault: PlannedFault, random: Random) -> str:
         elif machine.clock_error:
             machine.note("its clock is repaired, because too few peers could correct it")
             world.count("wrong clocks repaired early")
+            world.exemptions.avoid(Exemption.UNCORRECTABLE_CLOCKS)
             repair()
 
     watch()

@@ -22,9 +22,8 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.engine import EngineWithoutChecksums, SimulatedEngine, key_of_place
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.ledger import STORE, Cause, Loss
-from kvorum.simulator.runtime.node_troubles import NodeTroubles
 from kvorum.simulator.runtime.process import Process
-from kvorum.simulator.runtime.troubles import LATE_US, Trouble
+from kvorum.simulator.runtime.troubles import LATE_US, Trouble, TroubleLog
 from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
 from kvorum.storage.engines.memory import MemoryEngine
@@ -104,8 +103,9 @@ class Machine:
         self.forgot_changes_early = False
         self.has_damaged_files = False  # Whether a fault has damaged the current disk.
         self.repair = SimulatedRepair(self)
-        self.troubles = NodeTroubles(self)
-        self.troubles.observe()
+        self.troubles = TroubleLog()
+        for trouble in (Trouble.DOWN, Trouble.NO_DATA):
+            self.troubles.set(trouble, True, world.schedule.now)
 
     def _new_engine(self) -> SimulatedEngine:
         return (SimulatedEngine if self.world.plan.checksummed else EngineWithoutChecksums)(self)
@@ -298,7 +298,7 @@ class Machine:
         process.leave(power)
         process.store.close_abruptly()
         self.process = None
-        self.troubles.observe()
+        self.world.observe(self)
         if self.has_left:  # The node was shutting down, and will not be started again.
             self.world.depart(self)
 
@@ -321,7 +321,7 @@ class Machine:
         self.note("stops cleanly" if clean else "stops without a clean-stop marker")
         self.world.observer.on_death(self, False)
         self.process = None
-        self.troubles.observe()
+        self.world.observe(self)
         self.repair.reset()
         if self.has_left:
             self.world.depart(self)
@@ -329,7 +329,7 @@ class Machine:
 
     def pause(self) -> None:
         self.paused = True
-        self.troubles.observe()
+        self.world.observe(self)
 
     def resume(self) -> None:
         """Resume a paused process, unless the machine is meant to remain unavailable."""
@@ -418,7 +418,7 @@ class Machine:
     def _record(self, loss: Loss) -> None:
         self.world.ledger.record(self, loss)
         if loss.cause in STORE:
-            self.troubles.on_loss()
+            self.troubles.set(Trouble.NO_DATA, True, loss.at)
         self.world.observer.on_loss(self, loss)
 
     def took_over(self, key: bytes, since: int) -> bool:

@@ -39,6 +39,9 @@ class NodeWorld(ClientWorld, Reporter, Protocol):
     def on_topology(self, machine: "Machine", topology: Topology) -> None:
         """Record that a node has applied a topology."""
 
+    def observe(self, machine: "Machine") -> None:
+        """Record the troubles of a machine whose state may have changed."""
+
     def depart(self, machine: "Machine") -> None:
         """Record that a member has left the cluster and stopped."""
 

@@ -339,7 +339,7 @@ class Process:
         while self.unchecked_writes:
             for check in self.unchecked_writes.popitem()[1]:
                 check()
-        self.machine.troubles.observe()
+        self.world.observe(self.machine)
         self.world.observer.on_turn(self, buffered)
         plan = self.world.plan
         cost = (self.messages - messages) * plan.message_cost

@@ -1,16 +1,16 @@
 """Reports an error without a cause as ``unavailable``, and a needless wait as ``not prompt``."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.errors import KvorumError, NoNodeReachable, OutcomeUnknown, QuorumNotMet
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.causes import Cause
 from kvorum.simulator.checks.availability.diagnosis import Diagnosis
+from kvorum.simulator.checks.availability.judged_world import JudgedWorld
+from kvorum.simulator.checks.availability.node_watch import NodeWatch
 from kvorum.simulator.checks.availability.past import Past
 from kvorum.simulator.plans.plan import SECOND
-
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
+from kvorum.simulator.runtime.machine import Machine
 
 PROMPT_US: Final = SECOND  # The time that the manual allows a call on a healthy cluster.
 
@@ -18,9 +18,16 @@ PROMPT_US: Final = SECOND  # The time that the manual allows a call on a healthy
 class AvailabilityChecker:
     """Judges the calls that the workloads report."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: JudgedWorld) -> None:
         self._world = world
         self.past = Past(world)
+        self._watches: dict[Machine, NodeWatch] = {}
+
+    def observe(self, machine: Machine) -> None:
+        """Record the troubles that a machine has now."""
+        if machine not in self._watches:
+            self._watches[machine] = NodeWatch(machine)
+        self._watches[machine].observe()
 
     def on_begin(self, call: Call) -> Call:
         """Announce a call with one request, so that its effect on later calls is known."""

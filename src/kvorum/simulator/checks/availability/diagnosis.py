@@ -2,27 +2,28 @@
 
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.base.durations import WITNESS_WAIT
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import KvorumError
-from kvorum.model.tables import MAX_SIBLINGS
+from kvorum.model.table_options import MAX_SIBLINGS
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.causes import Cause
 from kvorum.simulator.checks.availability.health import DELAYS, RECOVERY_US, is_long
+from kvorum.simulator.checks.availability.judged_world import JudgedWorld
 from kvorum.simulator.checks.availability.needs import Majority
 from kvorum.simulator.checks.availability.past import Past, record_of
 from kvorum.simulator.checks.availability.situation import Situation
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.troubles import ONGOING, Period, Trouble
 
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
-
 # A client or a node may send a request to a node for this long after that node has become silent.
 NOTICE_US: Final = 2 * SECOND
-OF_WRITES: Final = (Trouble.BAD_DISK, Trouble.FULL_DISK, Trouble.AT_LIMIT, Trouble.LATE_SYNC)
+# The troubles that leave reads alone. A node that cannot write at all may be unable to enter a
+# round of tombstone removal that has just begun, and cannot serve that partition until it has.
+OF_WRITES: Final = (Trouble.FULL_DISK, Trouble.LATE_SYNC)
+SILENCING: Final = (Trouble.DOWN, Trouble.CUT, Trouble.RESET, Trouble.LATE_DELIVERY)
 UNFIT: Final = (Trouble.BAD_DISK, Trouble.DAMAGED, Trouble.WRONG_CLOCK, Trouble.LATE_SYNC)
 # The messages that a call may need in sequence, if it connects, is forwarded and reads first.
 HOPS_MAX: Final = 12
@@ -32,7 +33,7 @@ HINT_OVERHEAD_BYTES: Final = 300  # An upper bound on a hint's key, clock and ad
 class Diagnosis:
     """The possible causes of one call's error or delay."""
 
-    def __init__(self, world: "World", past: Past, call: Call, since: int) -> None:
+    def __init__(self, world: JudgedWorld, past: Past, call: Call, since: int) -> None:
         """Consider the period from ``since`` until now."""
         self._world = world
         self._past = past
@@ -51,7 +52,7 @@ class Diagnosis:
         """Return the first cause that explains a class of error, and applies to the call."""
         world, situation, table = self._world, self.situation, self.call.table
         tests: dict[Cause, Callable[[], object]] = {
-            Cause.NO_NODE: lambda: not situation.reached(self._counts),
+            Cause.NO_NODE: lambda: not situation.reached(self._silences),
             Cause.TOO_FEW_DISKS: self._lacks_only_disks,
             Cause.FULL_BUFFER: lambda: self._lacks_node_with(Trouble.AT_LIMIT, Trouble.FULL_DISK),
             Cause.TOO_FEW_NODES: lambda: not self.is_served,
@@ -89,6 +90,9 @@ class Diagnosis:
             return False
         # A short delay explains only a timeout.
         return trouble not in DELAYS or is_long(period) or self._is_slow
+
+    def _silences(self, period: Period) -> bool:
+        return period.trouble in SILENCING and self._counts(period)
 
     @cached_property
     def _is_atomic(self) -> bool:

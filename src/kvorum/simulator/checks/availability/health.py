@@ -4,14 +4,12 @@ A trouble lasts until the cluster has had time to recover from it, for example t
 """
 
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.base.durations import STALLED_AFTER
+from kvorum.simulator.checks.availability.judged_world import JudgedWorld
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.troubles import Period, Trouble, TroubleLog
-
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
 
 # The time that nodes and clients need to notice that a node is available again.
 RECOVERY_US: Final = SECOND
@@ -29,7 +27,7 @@ def is_long(delay: Period) -> bool:
 class Health:
     """The troubles of a cluster between the time ``since`` and now."""
 
-    def __init__(self, world: "World", since: int) -> None:
+    def __init__(self, world: JudgedWorld, since: int) -> None:
         self._world = world
         self._since = since
         self._recovery_us = world.plan.stretched(RECOVERY_US)

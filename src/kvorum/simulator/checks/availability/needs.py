@@ -4,9 +4,9 @@ This module imports nothing from kvorum, so that a mistake in the product cannot
 A node is any hashable value, such as a member id or a name.
 """
 
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Hashable
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 Nodes = frozenset[Hashable]
 
@@ -25,7 +25,7 @@ class Group(NamedTuple):
     # Those of them that have a new, damaged or rolled-back disk, and have not caught up.
     without_data: Nodes = frozenset()
     without_disk: Nodes = frozenset()  # Those that use the memory engine.
-    machines: Callable[[Collection[Hashable]], int] = len  # Counts the machines of some nodes.
+    machines: Callable[[frozenset[Any]], int] = len  # Counts the machines of some nodes.
 
     def counting(self, owners: Nodes) -> Nodes:
         """Return the owners that count for a read. One without data needs all the others."""

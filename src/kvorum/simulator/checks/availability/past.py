@@ -1,16 +1,14 @@
 """Remembers the earlier events that can explain the outcome of a call, apart from troubles."""
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.client.ops.requests import Put
 from kvorum.errors import KvorumError, OutcomeUnknown
 from kvorum.model.cluster.topology import Topology
 from kvorum.simulator.checks.availability.calls import Call
+from kvorum.simulator.checks.availability.judged_world import JudgedWorld
 from kvorum.simulator.runtime.troubles import ONGOING
-
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
 
 Record = tuple[str, bytes, bytes]  # A table, a partition key and a sort key.
 
@@ -22,7 +20,7 @@ def record_of(put: Put[Any]) -> Record:
 class Past:
     """The topologies, calls and changes of tables of one run."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: JudgedWorld) -> None:
         self._world = world
         self._topologies = [(0, world.founding)]  # Each with the time at which it was decided.
         # For each call with one request: until when it may occupy a node, or delay later writes.

@@ -1,8 +1,8 @@
 """Compares what one call needs with the nodes that were healthy during a period."""
 
-from collections.abc import Callable, Collection, Hashable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import cached_property
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from kvorum.base.overrides import override
 from kvorum.model.cluster.machines import FailureDomains
@@ -11,11 +11,9 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import engine_key
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.health import Health
+from kvorum.simulator.checks.availability.judged_world import JudgedWorld
 from kvorum.simulator.checks.availability.needs import Group, Majority, Need, Nodes, Replicas
 from kvorum.simulator.runtime.troubles import ONGOING, Period, Trouble
-
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
 
 Counts = Callable[[Period], bool]  # Says whether a trouble makes its node or link unusable.
 
@@ -23,7 +21,9 @@ Counts = Callable[[Period], bool]  # Says whether a trouble makes its node or li
 class Situation:
     """A call, and the troubles of the cluster from the time ``since`` until now."""
 
-    def __init__(self, world: "World", call: Call, since: int, topologies: list[Topology]) -> None:
+    def __init__(
+        self, world: JudgedWorld, call: Call, since: int, topologies: list[Topology]
+    ) -> None:
         """``topologies`` are all that may have been in force. Each must provide the nodes."""
         self._world = world
         self._call = call
@@ -127,7 +127,7 @@ class Situation:
             nodes,
             frozenset(without_data),
             frozenset(node for node in nodes if machines[node].volatile and needs_disks),
-            cast("Callable[[Collection[Hashable]], int]", domains.count),
+            domains.count,
         )
 
     @override
