@@ -1,4 +1,7 @@
-"""Keeps the simulations that patch code off the compiled build, which may ignore a patch."""
+"""Marks the simulations that run a stored plan, and those that patch code.
+
+The latter must stay off the compiled build, which may ignore a patch.
+"""
 
 import os
 import re
@@ -6,6 +9,9 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+
+# The assertions of ``tests/support/stored_plans/guards.py``.
+GUARDS = {"assert_checker_catches", "assert_plan_reaches_its_probe"}
 
 
 @cache
@@ -16,6 +22,8 @@ def _patches_without_the_fixture(file: Path) -> bool:
 def pytest_itemcollected(item: pytest.Function) -> None:
     if "monkeypatch" in item.fixturenames or _patches_without_the_fixture(item.path):
         item.add_marker(pytest.mark.pure)
+    if not GUARDS.isdisjoint(item.function.__code__.co_names):
+        item.add_marker(pytest.mark.stored_plan)
 
 
 @pytest.fixture(autouse=True)

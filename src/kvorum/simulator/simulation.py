@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
+from kvorum.base.probes import probe
 from kvorum.client.net.addresses import Address
 from kvorum.client.results import Found
 from kvorum.model.cluster.regions import entries_of
@@ -422,6 +423,7 @@ class World:
         If every node has lost the topology that declared a region lost, this is a saved copy of it.
         """
         if self.ring.topology.removals and self.exemptions.use(self.data_loss.of_topology()):
+            probe("simulator.only_record_of_lost_region_wiped")
             return self.ring.topology
         return machine.topology
 

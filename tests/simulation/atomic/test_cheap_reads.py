@@ -15,11 +15,12 @@ from kvorum.protocol.replicas import dead_ranges
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
+from kvorum.simulator.simulation import checker_of
 from kvorum.simulator.workloads.dynamodb import DynamoWorkload
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_ranges
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = [pytest.mark.long, pytest.mark.pure]
 
@@ -70,10 +71,6 @@ def test_guarantees_hold_under_faults_when_every_tombstone_is_skipped(draw):
     assert_seeds_pass(draw, 2)
 
 
-def test_reads_are_correct_without_a_mistake():
-    assert not run_plan(draw_reads(1)).failures
-
-
 @pytest.mark.parametrize(
     ("mistake", "checker"),
     [
@@ -85,7 +82,7 @@ def test_reads_are_correct_without_a_mistake():
 )
 def test_checker_catches_the_mistake(mistake, checker, monkeypatch):
     mistake(monkeypatch)
-    assert_checker_catches(draw_reads, checker)
+    assert_checker_catches(mistake.__name__, draw_reads, checker)
 
 
 def test_expired_items_leave_no_index_entries(monkeypatch):
@@ -106,4 +103,4 @@ def test_expired_items_leave_no_index_entries(monkeypatch):
     plan = replace(draw_reads(1), faults=(), work=())
     assert not run_plan(plan).failures
     monkeypatch.setattr(NativePort, "_on_expiry", lambda *_: None)
-    assert_checker_catches(lambda _: plan, "left behind")
+    assert "left behind" in map(checker_of, run_plan(plan, until="left behind").failures)

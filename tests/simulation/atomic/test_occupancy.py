@@ -18,9 +18,9 @@ from kvorum.simulator.plans.plan import Plan, PlannedWork
 from kvorum.simulator.workloads.atomic_table import TABLE_ID, AtomicWorkload
 from kvorum.simulator.workloads.key_value import SimulatedClient
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_atomic, draw_home
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 SEEDS = 4
 
@@ -60,11 +60,7 @@ def test_skipped_partitions_have_no_values(skipped: list[str], draw: Callable[[i
     assert skipped
 
 
-@pytest.mark.long
-@pytest.mark.usefixtures("skipped")
-def test_checker_catches_a_query_that_takes_an_unreachable_owner_for_empty(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def takes_an_unreachable_owner_for_empty(patch: pytest.MonkeyPatch) -> None:
     original = OccupancyQueries._combine
 
     def combine(
@@ -78,5 +74,13 @@ def test_checker_catches_a_query_that_takes_an_unreachable_owner_for_empty(
                 del usable[member]
         return original(self, query, usable)
 
-    monkeypatch.setattr(OccupancyQueries, "_combine", combine)
-    assert_checker_catches(draw_atomic, "not atomic")
+    patch.setattr(OccupancyQueries, "_combine", combine)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("skipped")
+def test_checker_catches_a_query_that_takes_an_unreachable_owner_for_empty(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    takes_an_unreachable_owner_for_empty(monkeypatch)
+    assert_checker_catches("takes_an_unreachable_owner_for_empty", draw_atomic, "not atomic")

@@ -16,8 +16,8 @@ from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.workloads.feeds import ID_PREFIX
 from kvorum.wire.messages.changes import NOW, OLDEST
 from tests.simulation.mistakes.core import Patch
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
@@ -88,4 +88,4 @@ def test_feed_checker_catches_the_mistake(
     mistake: Callable[[Patch], None], monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_without_faults, "feed", 1, mistake.__name__)
+    assert_checker_catches(mistake.__name__, draw_without_faults, "feed")

@@ -23,8 +23,8 @@ from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
 from tests.simulation.mistakes import follow as mistakes
 from tests.simulation.mistakes.core import Patch
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 KEYS = [f"k{number}" for number in range(12)]
 
@@ -300,4 +300,4 @@ def test_seed_with_consumers_is_deterministic() -> None:
 )
 def test_simulator_catches_the_mistake(mistake: Mistake, seed: int, monkeypatch: Patch) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_follow, "follow", seed, mistake.__name__)
+    assert_checker_catches(mistake.__name__, draw_follow, "follow", seed)

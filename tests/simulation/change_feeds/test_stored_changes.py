@@ -14,8 +14,8 @@ from kvorum.model.records.liveness import NEVER
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.testing import Cluster
 from tests.simulation.dynamodb.test_faults import calm_plan
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
@@ -87,7 +87,7 @@ def test_plans_pass_without_a_mistake(draw):
 )
 def test_checker_catches_the_mistake(mistake, draw, checker, monkeypatch):
     mistake(monkeypatch)
-    assert_checker_catches(draw, checker)
+    assert_checker_catches(f"{mistake.__name__}-{checker}", draw, checker)
 
 
 def test_stored_size_includes_the_entries_that_are_not_compacted_yet():

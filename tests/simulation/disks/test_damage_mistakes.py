@@ -14,12 +14,12 @@ from kvorum.simulator.faults import damage_faults
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
-from kvorum.simulator.simulation import checker_of
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, STREAMED
 from kvorum.storage import wal
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.simulation.dynamodb.test_faults import calm_plan, on_table
-from tests.support.mistake_plans import SEEDS_TRIED
+from tests.support.stored_plans.files import MISTAKES, StoredPlan
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
@@ -104,24 +104,16 @@ def records_unsynced_position(patch):
         (power_losses, records_unsynced_position, "false damage"),
     ],
 )
-def test_mistake_fails_a_plan_that_passes_without_it(draw, mistake, checker):
-    assert_only_the_mistake_fails(draw, mistake, checker)
+def test_checker_catches_the_mistake(draw, mistake, checker, monkeypatch):
+    mistake(monkeypatch)
+    assert_checker_catches(mistake.__name__, draw, checker)
 
 
-@pytest.mark.pure
 def test_range_from_an_unconfirmed_scan_is_caught(monkeypatch):
     monkeypatch.setattr(damage_faults, "_choose_rows", records_before_tombstones)
-    mistake = skips_tombstones_before_their_confirmation
-    assert_only_the_mistake_fails(index_with_tombstones, mistake, "dead range")
-
-
-def assert_only_the_mistake_fails(draw, mistake, checker):
-    seen = set()
-    for seed in range(1, 1 + SEEDS_TRIED):
-        with pytest.MonkeyPatch.context() as patch:
-            mistake(patch)
-            seen.update(map(checker_of, run_plan(draw(seed), until=checker).failures))
-        if checker in seen:
-            assert not run_plan(draw(seed)).failures
-            return
-    pytest.fail(f"the only failures were {seen}")
+    name = "skips_tombstones_before_their_confirmation"
+    with monkeypatch.context() as patch:
+        skips_tombstones_before_their_confirmation(patch)
+        assert_checker_catches(name, index_with_tombstones, "dead range")
+    # The general test of the plan without its mistake would hide other rows.
+    assert not run_plan(StoredPlan.read(MISTAKES / f"{name}.toml").plan).failures

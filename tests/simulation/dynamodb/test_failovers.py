@@ -17,8 +17,8 @@ from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
 from tests.costs.two_regions import LOADS, ratios
 from tests.simulation.mistakes.failovers import CHECKERS, OUTAGE_CHECKERS, repairs_no_index_entries
 from tests.support.failover_plans import draw_failovers, draw_failovers_after_an_outage
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 from tests.support.two_regions import TABLE, TwoRegions
 
 # Where the search for a seed that exposes a mistake begins, to save time.
@@ -55,7 +55,8 @@ def test_transfers_stay_whole_across_failovers() -> None:
 @pytest.mark.parametrize("mistake", CHECKERS, ids=lambda mistake: mistake.__name__)
 def test_checker_catches_mistake(mistake, monkeypatch) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_failovers, CHECKERS[mistake], FIRST_SEEDS.get(mistake.__name__, 1))
+    name = mistake.__name__
+    assert_checker_catches(name, draw_failovers, CHECKERS[mistake], FIRST_SEEDS.get(name, 1))
 
 
 @pytest.mark.long
@@ -68,7 +69,8 @@ def test_transfers_stay_whole_after_an_outage_of_one_of_three_regions() -> None:
 @pytest.mark.parametrize("mistake", OUTAGE_CHECKERS, ids=lambda mistake: mistake.__name__)
 def test_checker_catches_mistake_with_three_regions(mistake, monkeypatch) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_failovers_after_an_outage, OUTAGE_CHECKERS[mistake], 1)
+    name = f"{mistake.__name__}-outage"
+    assert_checker_catches(name, draw_failovers_after_an_outage, OUTAGE_CHECKERS[mistake])
 
 
 @pytest.mark.long

@@ -15,8 +15,8 @@ from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES, appending
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
 from kvorum.simulator.workloads.dynamodb_tokens import EXPIRING
 from tests.simulation.mistakes import dynamodb as mistakes
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
@@ -185,8 +185,7 @@ def test_plan_file_repeats_the_run() -> None:
 @pytest.mark.pure
 @pytest.mark.parametrize("mistake", mistakes.MISTAKES)
 def test_checker_catches_the_mistake(mistake, monkeypatch) -> None:
-    assert not run_plan(draw_for(mistake, 1)).failures
     mistake(monkeypatch)
     assert_checker_catches(
-        lambda seed: draw_for(mistake, seed), mistakes.MISTAKES[mistake], name=mistake.__name__
+        mistake.__name__, lambda seed: draw_for(mistake, seed), mistakes.MISTAKES[mistake]
     )

@@ -17,7 +17,7 @@ from kvorum.simulator.run import run_plan
 from kvorum.simulator.workloads.dynamodb import DynamoWorkload
 from kvorum.simulator.workloads.dynamodb_calls import STREAMED, TABLES, log_of
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
-from tests.support.mistake_plans import assert_checker_catches
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = [pytest.mark.long, pytest.mark.pure]
 
@@ -147,4 +147,4 @@ def takes_a_survey_of_another_epoch_as_quiet(patch):
 )
 def test_checker_catches_the_mistake(mistake, first_seed, monkeypatch):
     mistake(monkeypatch)
-    assert_checker_catches(draw_moves, CHECKER, first_seed)
+    assert_checker_catches(mistake.__name__, draw_moves, CHECKER, first_seed)

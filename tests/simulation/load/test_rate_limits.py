@@ -10,8 +10,8 @@ from kvorum.protocol.tables.rate_limiter import RateLimiter
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_seed
 from tests.support.fakes.recording import RecordingPort
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed
+from tests.support.stored_plans.guards import assert_checker_catches
 
 SEEDS = 2
 
@@ -41,11 +41,15 @@ def test_guarantees_hold_for_a_throttled_table() -> None:
     assert throttled
 
 
-def test_checker_catches_a_throttled_put_that_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def writes_a_throttled_put(patch: pytest.MonkeyPatch) -> None:
     original = RateLimiter.admit
 
     def admit(self: RateLimiter, client: ClientChannel, payload: bytes) -> ClientChannel | None:
         return original(self, client, payload) or RecordingPort()
 
-    monkeypatch.setattr(RateLimiter, "admit", admit)
-    assert_checker_catches(draw_plan, "refused appears")
+    patch.setattr(RateLimiter, "admit", admit)
+
+
+def test_checker_catches_a_throttled_put_that_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    writes_a_throttled_put(monkeypatch)
+    assert_checker_catches("writes_a_throttled_put", draw_plan, "refused appears")

@@ -13,8 +13,8 @@ from kvorum.simulator.plans.generate_forgetting import TABLES, draw_forgetting
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
 from kvorum.simulator.run import run_plan
 from tests.simulation.mistakes.core import Mistake, Patch
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 OTHERS = (1, 2, 3)
@@ -64,7 +64,7 @@ def test_checker_catches_a_member_that_is_forgotten_with_a_quorums_writes(
     result = run_plan(draw(1))
     assert (result.failures, result.counts["members forgotten"]) == ([], 0)
     mistake(monkeypatch)
-    assert_checker_catches(draw, checker)
+    assert_checker_catches(mistake.__name__, draw, checker)
 
 
 def draw_single_copy(w: int, durability: Durability, seed: int) -> Plan:
@@ -118,4 +118,4 @@ def test_checker_catches_a_member_that_is_forgotten_with_the_only_replica_of_a_w
     result = run_plan(draw(1))
     assert (result.failures, result.counts["members forgotten"]) == ([], 0)
     mistake(monkeypatch)
-    assert_checker_catches(draw, "lost")
+    assert_checker_catches(f"{mistake.__name__}-{durability.name.lower()}", draw, "lost")

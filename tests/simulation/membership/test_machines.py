@@ -26,8 +26,8 @@ from kvorum.testing import cluster as cluster_module
 from tests.simulation.mistakes.core import Patch
 from tests.support.command_line import Terminal, connect_commands_to
 from tests.support.mentions import assert_mentions
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
@@ -100,7 +100,8 @@ def test_checker_catches_a_rule_that_counts_nodes(
     mistake: Any, checker: str, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_cut_off_machine, checker)
+    name = f"{mistake.__name__}-{checker.replace(' ', '-')}"
+    assert_checker_catches(name, draw_cut_off_machine, checker)
 
 
 # Scenarios.

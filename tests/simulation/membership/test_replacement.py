@@ -1,15 +1,13 @@
 """A dead owner is not replaced while it may have the last replica of an acknowledged write."""
 
 from functools import partial
-from pathlib import Path
 
 import pytest
 
 from kvorum.base.config import NodeConfig
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
+from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.plan import Plan
-from kvorum.simulator.plans.plan_file import read_plan
-from kvorum.simulator.run import run_plan
 from kvorum.status.node_states import problems_of
 from kvorum.status.rebalance_progress import moves_of
 from kvorum.status.restart_check import temporary_obstacles
@@ -18,24 +16,21 @@ from kvorum.wire.framing import PROTOCOL_VERSION
 from kvorum.wire.messages import Hello
 from kvorum.wire.messages.handshake import ROLE_CONVERTING
 from tests.support.mentions import assert_mentions
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
-PLANS = Path(__file__).parents[1] / "plans"
 KEYS = [f"key {number}" for number in range(30)]
 
 
-@pytest.mark.parametrize(
-    ("name", "checkers"),
-    [
-        ("only-dead-owner-has-the-raft-log", {"not atomic", "feed"}),
-        ("only-dead-owner-has-the-write", {"missed"}),
-    ],
-)
-def test_checker_catches_a_replacement_that_ignores_a_lost_disk(name, checkers, monkeypatch):
-    monkeypatch.setattr(ProgressReporter, "incomplete_partitions", lambda self: [])
-    result = run_plan(read_plan((PLANS / f"{name}.toml").read_text(encoding="utf-8")))
-    assert {failure.split(":")[0] for failure in result.failures} == checkers
+def ignores_lost_disks_in_a_replacement(patch):
+    patch.setattr(ProgressReporter, "incomplete_partitions", lambda self: [])
+
+
+@pytest.mark.parametrize(("lost", "checker"), [("raft-log", "not atomic"), ("write", "missed")])
+def test_checker_catches_a_replacement_that_ignores_a_lost_disk(lost, checker, monkeypatch):
+    ignores_lost_disks_in_a_replacement(monkeypatch)
+    assert_checker_catches(f"ignores_lost_disks_in_a_replacement-{lost}", draw_forgetting, checker)
 
 
 @pytest.fixture(autouse=True)

@@ -43,8 +43,8 @@ from tests.simulation.mistakes.regions import (
     waits_for_a_lost_region,
     waits_for_the_next_primary_until_it_is_dead,
 )
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.scripts import Stage, scenario_failures
+from tests.support.stored_plans.guards import assert_checker_catches
 
 SIX = "cluster a b c d e f n=3 r=2 w=2 regions=eu,us"
 # The commands that partition the network between the two regions.
@@ -422,9 +422,7 @@ def test_wiped_region_restarts_with_the_current_topology() -> None:
 @pytest.mark.long
 def test_checker_catches_a_range_read_that_ignores_other_regions(monkeypatch: Patch) -> None:
     reads_ranges_in_one_region_only(monkeypatch)
-    assert_checker_catches(
-        draw_spare_nodes, "range differs", name="reads_ranges_in_one_region_only"
-    )
+    assert_checker_catches("reads_ranges_in_one_region_only", draw_spare_nodes, "range differs")
 
 
 def draw_spare_nodes(seed: int) -> Plan:

@@ -23,8 +23,8 @@ from kvorum.simulator.plans.plan import (
 )
 from kvorum.simulator.run import run_plan
 from tests.simulation.mistakes.core import Mistake, Patch
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed
+from tests.support.stored_plans.guards import assert_checker_catches
 
 
 @pytest.fixture(autouse=True)
@@ -137,4 +137,4 @@ def test_checker_catches_a_mistake_in_a_listing(
     mistake: Mistake, checker: str, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_stale_owner, checker)
+    assert_checker_catches(mistake.__name__, draw_stale_owner, checker)

@@ -5,8 +5,8 @@ import pytest
 from kvorum.model.quorum import Durability
 from kvorum.protocol import clock_monitor
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
+from tests.support.stored_plans.guards import assert_checker_catches
 
 pytestmark = pytest.mark.long
 
@@ -33,7 +33,13 @@ def test_later_write_wins():
     assert_seeds_pass(crash_before_network_partition, 3)
 
 
+def restarts_the_clock_at_its_lease(patch):
+    patch.setattr(clock_monitor, "floor_after_crash", lambda lease, *_: lease)
+
+
 @pytest.mark.pure
 def test_checker_catches_a_clock_that_restarts_at_its_lease(monkeypatch):
-    monkeypatch.setattr(clock_monitor, "floor_after_crash", lambda lease, *_: lease)
-    assert_checker_catches(crash_before_network_partition, "reordered")
+    restarts_the_clock_at_its_lease(monkeypatch)
+    assert_checker_catches(
+        "restarts_the_clock_at_its_lease", crash_before_network_partition, "reordered"
+    )

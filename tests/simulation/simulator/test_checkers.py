@@ -38,8 +38,8 @@ from tests.simulation.mistakes.core import (
 )
 from tests.simulation.regions import test_expiry, test_histories, test_lag
 from tests.simulation.replication.test_histories import SCENARIOS
-from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_frozen_leader
+from tests.support.stored_plans.guards import assert_checker_catches
 
 # Importing these modules registers their mistakes.
 assert all((access, atomic, consistent, due_index, network, outcomes, retries))
@@ -51,7 +51,7 @@ def test_each_injected_bug_is_caught_by_the_expected_checker(
     mistake: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw, checker, first, mistake.__name__)
+    assert_checker_catches(mistake.__name__, draw, checker, first)
 
 
 def test_every_registered_bug_can_be_injected() -> None:

@@ -21,21 +21,17 @@ from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import STARTUP_US, Run, run_plan
 from tests.support.api_model.plans import draw_program
 from tests.support.exploration.workloads import SPECIALIZED
-from tests.support.mistake_plans import PLANS
 from tests.support.plans import draw_cuts, draw_home
+from tests.support.stored_plans.files import StoredPlan, mistake_files, regression_files
+from tests.support.stored_plans.guards import assert_plan_reaches_its_probe
 
 REGION_FAULTS = (
     "cut_regions", "power_loss_of_region", "wiped_region", "leave_region", "lose_region",
     "give_up_region", "move_home",
 )  # fmt: skip
-STORED_PLANS = sorted((Path(__file__).parents[1] / "plans").glob("*.toml"))
-# These plans expose deliberate mistakes, which proves nothing unless they pass without them.
-MISTAKE_PLANS = [
-    pytest.param(file, marks=pytest.mark.long) for file in sorted(PLANS.glob("*.toml"))
-]
-LONG_PLANS = [
-    pytest.param(file, marks=pytest.mark.long)
-    for file in sorted((Path(__file__).parents[1] / "plans" / "long").glob("*.toml"))
+REGRESSION_PLANS = [
+    pytest.param(file, marks=pytest.mark.long if file.parent.name == "long" else ())
+    for file in regression_files()
 ]
 MILLISECOND = 1_000
 
@@ -60,18 +56,15 @@ def small_plan(**changes: Any) -> Plan:
     return replace(plan, **changes)
 
 
-@pytest.mark.parametrize(
-    "file", STORED_PLANS + LONG_PLANS + MISTAKE_PLANS, ids=lambda file: file.stem
-)
-def test_stored_simulation_plan_violates_no_invariant(file: Path) -> None:
-    text = file.read_text(encoding="utf-8")
-    assert text.startswith("# "), "a plan must begin with a comment that explains it"
-    assert run_plan(read_plan(text)).failures == []
+@pytest.mark.parametrize("file", REGRESSION_PLANS, ids=lambda file: file.stem)
+def test_plan_passes_and_reaches_its_probe(file: Path) -> None:
+    assert_plan_reaches_its_probe(file)
 
 
-def test_stored_simulation_plans_are_discovered() -> None:
-    assert STORED_PLANS
-    assert LONG_PLANS
+@pytest.mark.long
+@pytest.mark.parametrize("file", mistake_files(), ids=lambda file: file.stem)
+def test_plan_passes_without_its_mistake(file: Path) -> None:
+    assert run_plan(StoredPlan.read(file).plan).failures == []
 
 
 @pytest.mark.parametrize("seed", range(0, 300, 7))

@@ -1,6 +1,7 @@
 """Batched requests between two nodes: batch limits, responses, timeouts and malformed frames."""
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 
@@ -399,3 +400,13 @@ def test_liveness_probe_is_sent_only_when_no_request_is_pending() -> None:
     sender.put(RecordingHandler())
     sender.link.probe()
     assert len(sender.take()) == 1
+
+
+def test_read_waits_two_slow_round_trips_for_a_new_connection_to_another_region() -> None:
+    link, read = Link(PEER, [], {}, 1 << 20, 1 << 20), Mock()
+    link.on_demand = True
+    assert link.connect_across_regions(read, 0)
+    link.sweep(2 * UNRESPONSIVE_AFTER.us - 1)
+    read.on_lost.assert_not_called()
+    link.sweep(2 * UNRESPONSIVE_AFTER.us)
+    read.on_lost.assert_called_once_with(PEER)

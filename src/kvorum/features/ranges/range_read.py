@@ -30,6 +30,7 @@ from typing import Final
 
 from kvorum.base.durations import PEER_WAIT
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.base.thresholds import RANGE_PAGE_BYTES
 from kvorum.errors import (
     TOO_MANY_IN_FLIGHT,
@@ -365,6 +366,7 @@ class RangeChunkCoordinator(RestartableRead):
         if large_link.state == RESPONSIVE:
             link = large_link
         elif large_link.on_demand and not large_link.connected:
+            probe("range.connects_to_other_region")
             large_link.request_connection()  # Open it meanwhile, in case the read is redirected.
         return link.connect_across_regions(handler, self.env.now) or link.send_op(
             pack_range(self._first, self._encoded_query, epoch, self.generation), handler

@@ -29,6 +29,7 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.base.durations import HANDSHAKE_TIMEOUT, RECONNECT_PAUSE, STALLED_AFTER, WAITING_RETRY
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.base.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import Member
@@ -221,9 +222,10 @@ class Connector:
         else:
             link = self._link
             is_overdue = link is not None and link.is_stalled(self.peers.env.now)
-        if is_overdue and (
-            self.connection.is_retransmitting or self.peers.is_control_held_up(self.member.id)
-        ):
+        if is_overdue and self.connection.is_retransmitting:
+            self.was_held_up = True
+        elif is_overdue and not self.was_held_up and self.peers.is_control_held_up(self.member.id):
+            probe("connection.stalled_without_retransmission")
             self.was_held_up = True
         return is_overdue and self.was_held_up
 

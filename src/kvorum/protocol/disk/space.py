@@ -19,6 +19,7 @@ from enum import IntEnum, auto
 from typing import Final
 
 from kvorum.base.config import NodeConfig
+from kvorum.base.probes import probe
 from kvorum.errors import WAITING_FOR_FLUSH
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.disk.sharing import DiskSharing
@@ -200,7 +201,10 @@ class DiskSpace:
         excess = size - self._size_max(kind)
         if excess > 0 and self._flushing_bytes < excess <= self._expected_bytes:
             self.meter.await_compaction()
-        if excess > 0 or self.refuses(kind) or not self._store.writable:
+        if self.refuses(kind) or not self._store.writable:
+            return False
+        if excess > 0:
+            probe("space.write_exceeds_room")
             return False
         self.meter.pace.allowance -= size
         return True
@@ -240,7 +244,11 @@ class DiskSpace:
         a partition that the node drains, because it may be incoming again when the records arrive.
         """
         lacks_room = self.refuses(Write.MOVE) or self.meter.has_shrunk_buffer
-        return lacks_room and self._me not in self._ring.owners(partition)
+        if not lacks_room or self._me in self._ring.owners(partition):
+            return False
+        if self._me not in self._ring.next_owners(partition):
+            probe("space.draining_node_lacks_room")
+        return True
 
     # The space of other members.
 

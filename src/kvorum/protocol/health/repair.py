@@ -27,6 +27,7 @@ from contextlib import AbstractContextManager, suppress
 from enum import Enum, auto
 from typing import Final, Protocol
 
+from kvorum.base.probes import probe
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.handover import Handover
@@ -185,6 +186,8 @@ class Repair:
         assert self.survey is not None
         self._verdict, self._sources, self.survey = verdict, self.survey.sources, None
         if self.state is RepairState.WAITING:
+            if verdict is Verdict.REPLACE:
+                probe("repair.unusable_files_replaced")
             self._confirm()
             self._set_aside()
         else:

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from kvorum.base.durations import HINT_CREDIT, HINT_OFFER_INTERVAL
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.model.key_hashing import SPACE_HINTS, table_id_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.protocol.background.scheduler import (
@@ -195,7 +196,12 @@ class Handoff(Task):
         """Return whether there is room now. A nearly full disk has room for one flush at a time."""
         buffer = self._shared.store.buffer
         is_flushing = buffer.wants_freeze or buffer.frozen is not None
-        return not (buffer.refusal or (is_flushing and self._shared.space.meter.has_shrunk_buffer))
+        if buffer.refusal:
+            return False
+        if is_flushing and self._shared.space.meter.has_shrunk_buffer:
+            probe("handoff.readdressing_awaits_flush")
+            return False
+        return True
 
     def _reassign_some(self, allowance: int) -> int:
         """Readdress some hints of moved partitions to the new owners, and return the cost."""

@@ -51,6 +51,7 @@ from typing import Final
 from kvorum.base.durations import PEER_WAIT
 from kvorum.base.fault_points import NO_FAULTS
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
@@ -469,7 +470,10 @@ class QuorumRead(HintReader):
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == USE_LARGE_CONNECTION:
             link = self.replicas.by_member[peer].large_link
-            if link.connect_on_demand(self, self.env.now) or self.send_read(link):
+            if link.connect_on_demand(self, self.env.now):
+                probe("read.awaits_large_connection")
+                return
+            if self.send_read(link):
                 return
         if status == STALE_GENERATION:
             if not self.answered:

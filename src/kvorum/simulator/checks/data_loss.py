@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.probes import probe
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import is_stored_as_voting, raft_state_key, stored_history
@@ -101,6 +102,8 @@ class DataLoss:
                     owners = groups.ring.owners(partition)
                     is_shared = groups.me in owners and machine.member in owners
                     if is_shared and _is_catching_up(process, groups, partition):
+                        if groups.loaded(partition) is None:
+                            probe("checker.unopened_log_catches_up")
                         self._uncopied_at[partition] = self._world.schedule.now
 
     def of_change(self, key: bytes, written_at: int) -> Exemption | None:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key, table_id_of
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
@@ -476,6 +477,8 @@ class History(OutcomeObserver):
         old = process.stored(key)
         is_struck = process.machine.has_damaged(key, key + b"\0")
         if old and is_struck and key in process.store.buffer.quarantined():
+            if key.startswith(SPACE_RECORDS):
+                probe("checker.unreadable_record_replaced")
             process.machine.note_lost_record(key)
             return None
         return old

@@ -92,6 +92,7 @@ counters that differ from the responses that clients were sent.
 
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.probes import probe
 from kvorum.client.results import Found, Sibling, Stored
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.quorum import Durability
@@ -548,6 +549,8 @@ class InvariantChecker:
     def _check_live_values(self, history: KeyHistory, name: str, covered: int, shown: int) -> None:
         expected = history.expected(covered)
         undead = shown & ~expected
+        if undead & history.brought_back:
+            probe("checker.revived_beside_successor")
         if undead:
             self._world.fail_unless(
                 self._world.data_loss.of_deletes(history, undead),

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.probes import probe
 from kvorum.model.quorum import disk_acks_needed
 from kvorum.model.records.merge import as_tombstone, dot_set_of
 from kvorum.model.records.record import Value, order_of
@@ -223,8 +224,11 @@ class KeyHistory:
             if any(not _lacks(machine, time) for machine in owners + others)
         ]
         may_return = self.reaped & ~known
+        if self.reaped_before(FOREVER) & ~self.reaped:
+            probe("checker.reap_redone")
         self.reaped = self.reaped_before(FOREVER)
         if may_return:
+            probe("checker.reap_undone")
             self._undone_reaps.append((now, may_return))
 
     def mask_of_record(self, record: bytes) -> int:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
+from kvorum.base.probes import probe
 from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
 from kvorum.simulator.faults.damage_faults import DAMAGE_FAULTS
 from kvorum.simulator.faults.machine_faults import MACHINE_FAULTS
@@ -125,6 +126,7 @@ def full_engine(world: World, fault: PlannedFault, random: Random) -> str:
     machine = world.pick(fault.node)
     engine = machine.engine
     if not isinstance(engine, SimulatedEngine):
+        probe("simulator.volatile_engine_not_filled")
         return ""  # An in-memory engine cannot run out of disk space.
     engine.full = True
     world.until_healed(fault.duration, lambda: setattr(engine, "full", False))

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.model.keyspace import (
     BEYOND_HINTS,
     KEY_SUMMARY,
@@ -90,6 +91,7 @@ class SimulatedEngine(DurableMemoryEngine):
         """
         keys = [key for key, row in self.wrong_rows.items() if row is None]
         for key in keys:
+            probe("simulator.hidden_row_forgotten")
             self._formerly_wrong[key] = self.wrong_rows.pop(key)
         super().commit([], keys, [])
 

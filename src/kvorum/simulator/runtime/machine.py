@@ -9,6 +9,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvorum.base.probes import probe
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
@@ -252,6 +253,7 @@ class Machine:
             for key in map(key_of_place, struck):
                 # The node has discarded or masked the row, and its log had no newer one.
                 if key.startswith(SPACE_RECORDS) and not process.stored(key):
+                    probe("simulator.wrong_row_discarded")
                     self.note_loss(Cause.SET_ASIDE, key)
         process.begin()
 
@@ -300,6 +302,7 @@ class Machine:
         self.process = None
         self.world.observe(self)
         if self.has_left:  # The node was shutting down, and will not be started again.
+            probe("simulator.killed_after_leaving")
             self.world.depart(self)
 
     def _note_stop(self, process: Process) -> None:
@@ -365,6 +368,7 @@ class Machine:
         moment = self.world.schedule.now
         process = self.process
         if process is not None and process.store.written_position < process.store.position:
+            probe("simulator.backup_lacks_buffered_writes")
             moment = process.logged_at
         return Snapshot(
             self.disk.copied(image),

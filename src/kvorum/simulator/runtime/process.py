@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.base.config import NodeConfig
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import on_demand_members
@@ -467,6 +468,7 @@ class Process:
         self.store.end_turn()
         sync_now(self.store.buffer)
         if self._syncing is not None:  # That sync began earlier, and has prevented another one.
+            probe("simulator.setup_during_sync")
             disk = self.machine.disk
             for name in disk.names():
                 disk.open(name).sync()

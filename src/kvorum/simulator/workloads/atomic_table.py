@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.base.probes import probe
 from kvorum.client.arguments import CURRENT_VALUES, PutOptions
 from kvorum.client.ops.requests import Put, Request, make_delete, make_get, make_put
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, UnknownTable
@@ -373,13 +374,14 @@ class AtomicWorkload:
         The final check fails if no owner ever applies it.
         """
         history = self._histories[name]
-        return any(
-            operation.kind != READ
-            and not operation.refused
-            and operation.put_id not in self._first_applied
-            and (operation.ended != NEVER or any(one.may_have_seen(operation) for one in history))
-            for operation in history
-        )
+        writes = [one for one in history if one.kind != READ and not one.refused]
+        unapplied = [write for write in writes if write.put_id not in self._first_applied]
+        if any(write.ended != NEVER for write in unapplied):
+            return True
+        if any(one.may_have_seen(write) for write in unapplied for one in history):
+            probe("checker.unapplied_write_seen")
+            return True
+        return False
 
     def _records_of(self, key: bytes) -> list[tuple[int, bytes]]:
         applied = self._applied.items()

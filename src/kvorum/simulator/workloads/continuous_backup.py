@@ -26,6 +26,7 @@ from kvorum.backup.restoring.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.stores.location import BackupPath
 from kvorum.base.overrides import override
+from kvorum.base.probes import probe
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.dynamodb_names import public_names
@@ -177,6 +178,8 @@ class ContinuousBackupWorkload:
         intervals = DISTANT_INTERVALS if world.plan.regions else INTERVALS
         self.serve(None, lambda: self.reported_at > idle_at, intervals)
         if self.reported_at > idle_at:
+            if schedule.now - idle_at > BACKLOG_TIMEOUT_US:
+                probe("simulator.backup_service_catches_up_slowly")
             unchanged = dict(sorted(before.items() & self._live_records().items()))
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)
         else:

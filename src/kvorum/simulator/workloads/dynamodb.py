@@ -6,6 +6,7 @@ from random import Random
 from typing import Final
 
 from kvorum.base.durations import CLAIM_ABANDONED_AFTER
+from kvorum.base.probes import probe
 from kvorum.dynamodb.operations.native_port import NativePort
 from kvorum.dynamodb.operations.streams.consumer_calls import ITERATOR_SECONDS
 from kvorum.model.rate_limits import REQUESTS
@@ -259,6 +260,8 @@ class DynamoWorkload:
         """Set the clocks ahead in steps, between which the consumer renews its shard iterator."""
         skew_us, step_us = 2 * CLAIM_ABANDONED_AFTER.us, ITERATOR_SECONDS * SECOND * 2 // 3
         for partial_skew_us in range(step_us, skew_us, step_us):
+            if skew_us > ITERATOR_SECONDS * SECOND:
+                probe("simulator.clocks_advance_in_steps")
             await self._set_clocks_ahead(sdk, partial_skew_us)
             if not self._is_trimmed:
                 await self._poll(sdk)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from kvorum.base.probes import probe
 from kvorum.protocol.health.disk_marks import mark_key
 from kvorum.simulator.checks.linearizable import NEVER, READ, HistoryOperation
 from kvorum.storage.identity import Identity
@@ -79,6 +80,8 @@ class RollbackChecker:
             )
             # A witness that was rolled back at the same instant may have lost its proof.
             has_proof = not world.ledger.losses(witness, since=restored_at)
+            if can_meet and not has_proof and not reports[machine]:
+                probe("checker.witness_rolled_back")
             if can_meet and has_proof and not reports[machine]:
                 world.fail(
                     f"unnoticed rollback: {machine.name} reports none, although {witness.name} "

@@ -10,6 +10,7 @@
 
 from typing import TYPE_CHECKING
 
+from kvorum.base.probes import probe
 from kvorum.client.results import Found
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
@@ -71,6 +72,8 @@ class ListingChecker:
         if has_one_ring:
             world.count("listings checked for omissions")
         has_one_topology = self._agreed_at_start and world.agrees_since(self._started_at)
+        if has_one_ring and not has_one_topology and world.agrees_since(self._started_at):
+            probe("checker.listing_began_in_disagreement")
         has_moved = not (has_one_ring and has_one_topology)
         for key, history in world.history.keys.items():
             if table_id_of(key) == self._table_id and self._is_omitted(key) and history.versions:

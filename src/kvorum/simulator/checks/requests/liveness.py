@@ -45,6 +45,7 @@ The limit applies to the default durations, and grows with scaled ones.
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.base.durations import FREEZE_BACKLOG, REAP_REPORT_WAIT, WITNESS_WAIT
+from kvorum.base.probes import probe
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
 from kvorum.errors import OutcomeUnknown, QuorumNotMet
@@ -253,7 +254,10 @@ class LivenessChecker:
             if ok and now - self._abstained_at <= limit_us:
                 self._world.exemptions.use(Exemption.STARTING_NODE)
                 return
+            jumped_at = self._jumped_at.get(member)
             self._sample_clock(member)  # It may have jumped since the last sample.
+            if self._jumped_at.get(member) != jumped_at:
+                probe("checker.clock_jumped_between_samples")
             # Reads fail only until the node has compared its clock with those of its peers.
             refusal_us = LIMIT_US if name in DYNAMODB_READS else FREEZE_BACKLOG.us + SECOND
             refuses_until = self._jumped_at.get(member, -NEVER) + refusal_us
@@ -312,6 +316,8 @@ class LivenessChecker:
         limit_us = self._world.plan.stretched(
             ATOMIC_LIMIT_US if is_atomic else LIMIT_US * max(needed - 1, 1)
         )
+        if not is_atomic and self._world.plan.stretched(LIMIT_US) < took <= limit_us:
+            probe("checker.third_node_found_late")
         if took > limit_us and operation not in self._reported:
             if is_in_doubt and self._may_wait(operation, limit_us):
                 self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))
