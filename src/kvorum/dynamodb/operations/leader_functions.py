@@ -55,7 +55,7 @@ from kvorum.dynamodb.operations.store.work_estimate import is_long_work
 from kvorum.errors import BAD_CONTEXT, CONFLICT
 from kvorum.features.atomic.cut_guard import CLEAN_UNDO
 from kvorum.features.atomic.key_turns import Unprepared
-from kvorum.features.atomic.mutations import FUNCTIONS, Changed, Function
+from kvorum.features.atomic.mutations import FUNCTIONS, KEEP_EXPIRY, Changed, Function
 from kvorum.model.dynamodb_cuts import (
     UNDO_PREFIX,
     CutRecord,
@@ -563,7 +563,8 @@ def store_outcome(value: bytes | None, argument: bytes) -> Changed:
 @leader_function(DECIDE)
 def decide(value: bytes | None, argument: bytes) -> Changed:
     """Record a transaction's decision if it has none yet, and return the recorded decision."""
-    return Changed(value or argument, value or argument)
+    # A late proposal can arrive after the transaction has given its record an expiry time.
+    return Changed(value or argument, value or argument, KEEP_EXPIRY)
 
 
 @leader_function(SET_EXPIRY)

@@ -51,6 +51,8 @@ from kvorum.model.records.version_vector import DOT_BYTES
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.wire.client_frames import CHANGE, NO_EXPIRY, WHOLE_RECORD, PutRequest
 
+KEEP_EXPIRY: Final = -1  # In place of an expiry time: the new value expires when the old one would.
+
 
 class Changed(NamedTuple):
     """The result of a function that the Raft leader runs on a key (see ``FUNCTIONS``)."""
@@ -187,6 +189,8 @@ def call(
     """
     current = Value(record[HEAD_BYTES:]).data if is_alive(record) else None
     value, response, expiry = function(current, put.payload[put.type_end :])
+    if expiry == KEEP_EXPIRY:
+        expiry = 0 if current is None else Value(record[HEAD_BYTES:]).expiry
     content_type = b"" if value is None else FUNCTION_VALUE_TYPE
     encoded = pack_value(dot, index, expiry, put.put_id, value is None, content_type, value or b"")
     return encoded, lww_record(pack_value(dot, index, 0, put.put_id, False, b"", response))
