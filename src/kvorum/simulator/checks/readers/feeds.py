@@ -62,14 +62,11 @@ class FeedChecker:
         self._world = world
         self.acknowledged: dict[bytes, FeedWrite] = {}  # By value.
         self._sent_bytes: Counter[str] = Counter()  # The most space that each table's changes take.
-        # By table and value: when each write was sent, whatever its outcome.
-        self._sent_at: defaultdict[str, dict[bytes, int]] = defaultdict(dict)
-        self._expiring: set[bytes] = set()  # The values that cause a second change.
+        # By table and value: whether each write expires, which is a second change.
+        self._sent: defaultdict[str, dict[bytes, bool]] = defaultdict(dict)
 
     def on_sent(self, table: str, value: bytes, expires: bool) -> None:
-        self._sent_at[table][value] = self._world.schedule.now
-        if expires:
-            self._expiring.add(value)
+        self._sent[table][value] = expires
         # The key's next entry repeats the value as the previous one.
         self._sent_bytes[table] += 2 * len(value) + (1 + expires) * ENTRY_OVERHEAD_BYTES
 
@@ -84,14 +81,20 @@ class FeedChecker:
         return Exemption.TRIMMED_CHANGES.when(is_old or self.may_exceed_retention(table))
 
     def _trimming_ahead(self, subscription: Subscription) -> Exemption | None:
-        """Return whether a change that the consumer has yet to receive may have been trimmed."""
-        times = [
-            sent_at
-            for value, sent_at in self._sent_at[subscription.table].items()
-            if value in self._expiring
-            or not (value in subscription.values or self._precedes(value, subscription))
-        ]
-        return self._trimming(subscription.table, min(times)) if times else None
+        """Return whether a change that the consumer has yet to receive may have been trimmed.
+
+        A position that is too old is lost in any case, because nodes forget which tables had
+        changes at that time.
+        """
+        if self._world.expiry.may_be_older(subscription.starts_at, RETENTION_US.value):
+            return Exemption.TRIMMED_CHANGES
+        has_unread = any(
+            expires or not (value in subscription.values or self._precedes(value, subscription))
+            for value, expires in self._sent[subscription.table].items()
+        )
+        return Exemption.TRIMMED_CHANGES.when(
+            has_unread and self.may_exceed_retention(subscription.table)
+        )
 
     def _precedes(self, value: bytes, subscription: Subscription) -> bool:
         """Return whether a write was acknowledged before the start of a consumer's feed."""
