@@ -37,8 +37,6 @@ class FeedConsumer:
         self._ask([0] * world.ring.partitions)
 
     def _ask(self, position: list[int]) -> None:
-        if self._client.session.closed:
-            return
         read = make_changes_request(self._table, position, SECOND)
         call = Call(f"the feed of {self._table}", self._client, (Majority.OF_OWNERS,), self._table)
         self._client.ask(read, lambda: self._on_response(call, read, position))

@@ -42,6 +42,7 @@ class SimulatedListing:
         self._call = Call(
             f"a listing of {table.name} by {client.name}", client, (need,), table.name
         )
+        self._call.own_quorum = r or 0
         self._open = 0  # The number of unfinished requests in the current round.
 
     def advance(self) -> None:

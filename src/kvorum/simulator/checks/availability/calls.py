@@ -24,6 +24,7 @@ class Call:
     request: Request[Any] | None = None
     writes: bool = False
     target: int = 0  # The only member that may serve the call, or 0 for any member.
+    own_quorum: int = 0  # The ``r`` or ``w`` that the call itself names, if any.
     # The time that the call needs after a trouble, beyond the recovery of the nodes.
     settle_us: int = 0
     began: int = field(init=False)
@@ -34,15 +35,18 @@ class Call:
 
 def call_of(text: str, client: SimulatedIoAdapter, table: TablePlan, request: Request[Any]) -> Call:
     """Describe a get, a put or the read of a range."""
-    needs: tuple[Need, ...]
+    call = Call(text, client, (), table.name, request, request.is_write, request.target)
     if table.atomic:
-        needs = (Majority.OF_OWNERS,)
+        call.needs = (Majority.OF_OWNERS,)
     elif isinstance(request, Put):
-        needs = _needs_of_put(table, request)
+        call.needs, call.own_quorum = _needs_of_put(table, request), request.options.w
     else:
         r = request.query.r if isinstance(request, ControlRequest) else cast("Get", request).r
-        needs = (Read(r or table.r, table.sloppy and not r and table.w > 1),)
-    return Call(text, client, needs, table.name, request, request.is_write, request.target)
+        call.needs, call.own_quorum = (
+            (Read(r or table.r, table.sloppy and not r and table.w > 1),),
+            r,
+        )
+    return call
 
 
 def _needs_of_put(table: TablePlan, put: Put[Any]) -> tuple[Need, ...]:

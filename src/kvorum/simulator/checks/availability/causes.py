@@ -3,6 +3,7 @@
 from enum import Enum
 
 from kvorum.errors import (
+    BadRequest,
     KvorumError,
     NoNodeReachable,
     OutcomeUnknown,
@@ -24,6 +25,7 @@ class Cause(Enum):
     TOO_FEW_DISKS = "too few nodes have a disk", Exemption.TOO_FEW_DISKS, _UNSERVED
     TOO_FEW_NODES = "too few nodes are healthy", Exemption.FAILED_REQUEST, _UNSERVED
     UNFIT_NODE = "a needed node has a bad disk or clock", Exemption.FAILED_REQUEST, (Overloaded,)
+    STARTING = "a needed node has just started", Exemption.STARTING_NODE, (Overloaded,)
     EMPTY_REPLICAS = "no healthy owner has data", Exemption.EMPTY_REPLICAS, (*_UNSERVED, Overloaded)
     INTERRUPTED = "a node has failed during the write", Exemption.WAITING_PUT, (OutcomeUnknown,)
     OVERTAKEN = "a later write has overtaken the write", Exemption.WAITING_PUT, (Overloaded,)
@@ -35,6 +37,7 @@ class Cause(Enum):
     )
     DISTANCE = "the nodes are too far apart for the timeout", Exemption.FAILED_REQUEST, _UNSERVED
     OWN_HINTED_WRITE = "the client's own write is cut off", Exemption.OWN_HINTED_WRITE, _UNSERVED
+    AWAITED_WRITE = "the write to include may be unreachable", Exemption.FAILED_REQUEST, _UNSERVED
     LOST_REGION = (
         "a region is being declared lost",
         Exemption.FAILED_REQUEST,
@@ -56,6 +59,7 @@ class Cause(Enum):
         Exemption.CONCURRENT_DROP,
         (*_UNSERVED, UnknownTable),
     )
+    OWN_QUORUM = "the call names more nodes than its region has", None, (BadRequest,)
     DROPPED = "the table is dropped", None, (UnknownTable,)
     # ``checks/data_loss.py`` names the exemption.
     LOST_TABLE = "the table's settings are lost", None, (*_UNSERVED, UnknownTable)

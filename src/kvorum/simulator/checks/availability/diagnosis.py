@@ -5,12 +5,13 @@ from functools import cached_property
 from typing import Final
 
 from kvorum.base.durations import WITNESS_WAIT
+from kvorum.client.ops.control_requests import GetAfter
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import KvorumError
 from kvorum.model.table_options import MAX_SIBLINGS
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.causes import Cause
-from kvorum.simulator.checks.availability.health import DELAYS, RECOVERY_US, is_long
+from kvorum.simulator.checks.availability.health import DELAYS, RECOVERY_US, Health, is_long
 from kvorum.simulator.checks.availability.judged_world import JudgedWorld
 from kvorum.simulator.checks.availability.needs import Majority
 from kvorum.simulator.checks.availability.past import Past, record_of
@@ -57,6 +58,7 @@ class Diagnosis:
             Cause.FULL_BUFFER: lambda: self._lacks_node_with(Trouble.AT_LIMIT, Trouble.FULL_DISK),
             Cause.TOO_FEW_NODES: lambda: not self.is_served,
             Cause.UNFIT_NODE: lambda: self._lacks_node_with(*UNFIT),
+            Cause.STARTING: lambda: not self.is_served and self._has_started(situation.members),
             Cause.EMPTY_REPLICAS: self._has_only_empty_owners,
             Cause.INTERRUPTED: self._is_interrupted,
             Cause.OVERTAKEN: lambda: self._is_interrupted() and self._has_later_write(),
@@ -64,12 +66,14 @@ class Diagnosis:
             Cause.QUEUED: self._is_queued,
             Cause.DISTANCE: self._is_too_far,
             Cause.OWN_HINTED_WRITE: self._needs_own_hinted_write,
+            Cause.AWAITED_WRITE: self._may_await_unreachable_write,
             Cause.LOST_REGION: self._is_region_declared_lost,
             Cause.FULL_HINTS: self._lacks_room_for_hint,
             Cause.MANY_REQUESTS: self._has_many_requests,
             Cause.MANY_SIBLINGS: self._has_many_siblings,
             Cause.RATE_LIMIT: lambda: table in self._past.rate_limited,
             Cause.DROPPING: self._overlaps_drop,
+            Cause.OWN_QUORUM: self._has_too_large_quorum,
             Cause.DROPPED: lambda: table in self._past.dropped_at,
             Cause.LOST_TABLE: lambda: (
                 table and world.exemptions.use(world.data_loss.of_table(table))
@@ -160,12 +164,30 @@ class Diagnosis:
     def _may_await_election(self) -> bool:
         if not self._is_atomic:
             return False
-        owners, machines = self.situation.owners, self._world.all_machines
-        troubles = list(filter(self._counts, self.situation.troubles(owners)))
+        troubles = filter(self._counts, self.situation.troubles(self.situation.owners))
         # A node that has just started does not vote while another owner is unreachable.
-        started_at = max(machines[owner].started_at for owner in owners if owner in machines)
-        is_abstaining = self.call.began < started_at + WITNESS_WAIT.us + RECOVERY_US
+        is_abstaining = self._has_started(self.situation.owners)
         return any(is_abstaining or self._is_news(one) for one in troubles)
+
+    def _has_started(self, members: set[int]) -> bool:
+        """Return whether one of these nodes may still wait for its peers after its start."""
+        machines = self._world.all_machines
+        since = self.call.began - WITNESS_WAIT.us - RECOVERY_US
+        return any(machines[member].started_at > since for member in members & machines.keys())
+
+    def _may_await_unreachable_write(self) -> bool:
+        """Any node may have the only replica of a write in the context of ``get(after=...)``."""
+        get, world = self.call.request, self._world
+        if not isinstance(get, GetAfter):
+            return False
+        health = Health(world, self._past.received_at.get(get.query.context, 0) - self._timeout_us)
+        return any(map(self._counts, health.among(world.all_machines, self.call.client.host)))
+
+    def _has_too_large_quorum(self) -> bool:
+        sizes = [
+            len(one.owners) for need in self.call.needs for one in self.situation.replicas(need)
+        ]
+        return self.call.own_quorum > min(sizes, default=0)
 
     def _is_too_far(self) -> bool:
         hosts = (*self.situation.owners, *self.situation.contacts, self.call.client.host)

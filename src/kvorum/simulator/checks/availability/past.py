@@ -4,6 +4,7 @@ from collections import defaultdict
 from typing import Any
 
 from kvorum.client.ops.requests import Put
+from kvorum.client.results import Found, Stored
 from kvorum.errors import KvorumError, OutcomeUnknown
 from kvorum.model.cluster.topology import Topology
 from kvorum.simulator.checks.availability.calls import Call
@@ -30,6 +31,7 @@ class Past:
         self.sent_to: defaultdict[bytes, set[int]] = defaultdict(set)
         # By client host, table and partition key: the coordinators of writes to fallback nodes.
         self.hinted_by: defaultdict[tuple[int, str, bytes], set[int]] = defaultdict(set)
+        self.received_at: dict[bytes, int] = {}  # When a client first received each context.
         self.dropped_at: dict[str, int] = {}  # When the latest drop of each table began.
         self.rate_limited: set[str] = set()  # The tables that a workload has given a rate limit.
 
@@ -48,6 +50,8 @@ class Past:
         timeout_at = call.began + world.plan.client_timeout
         is_in_doubt = isinstance(error, OutcomeUnknown)
         self.busy_until[call] = max(world.schedule.now, timeout_at if is_in_doubt else 0)
+        if isinstance(request.result, Found | Stored):
+            self.received_at.setdefault(request.result.context, world.schedule.now)
         if isinstance(request, Put) and request.error is None and request.outcome().fallbacks_acked:
             holders = self.hinted_by[call.client.host, request.table, request.partition_key]
             holders.add(request.outcome().coordinator)
