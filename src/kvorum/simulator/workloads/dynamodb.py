@@ -45,6 +45,7 @@ from kvorum.simulator.workloads.stream_consumers import (
     excuse_trim,
     record_of,
 )
+from kvorum.storage.engine import EngineDamaged
 
 CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
 POLL_INTERVAL_US: Final = 300_000
@@ -272,6 +273,15 @@ class DynamoWorkload:
             for tag in range(TAGS):
                 await until_done(partial(calls.search, INDEXED, index, tag))
 
+    def _check_claims_before_cleanup(self) -> None:
+        """The cleanup of abandoned claims would also hide what uninterrupted calls have left."""
+        try:
+            for problem in surplus_claims(self._world, self._interruptions):
+                self._world.fail(problem)
+        except EngineDamaged:
+            # A node is still replacing its damaged files. The final check must be able to read all.
+            self._world.count("dynamodb claims unreadable before the cleanup")
+
     async def _read_final_state(self, sdk: Sdk) -> None:
         world, history = self._world, self.history
         sdk.writes = self._interruptions.attempts
@@ -280,9 +290,7 @@ class DynamoWorkload:
         await self._tokens.check_all_expire(sdk, self._random)
         needs_cleanup = self._interruptions.are_leftovers_possible
         if needs_cleanup:
-            # The cleanup below would also hide what the other calls have left.
-            for problem in surplus_claims(world, self._interruptions):
-                world.fail(problem)
+            self._check_claims_before_cleanup()
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
             await self._age_claims(sdk)
