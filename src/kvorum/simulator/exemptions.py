@@ -49,7 +49,8 @@ class Exemption(Enum):
 
     # Losses that no replication can prevent.
 
-    # A write whose acknowledged copies were all destroyed, or a Raft log that lost its majority.
+    # A write whose acknowledged copies were all destroyed, or a Raft log most of whose replicas
+    # have lacked their data at the same time.
     LOST_REPLICAS = Limit(
         "operate/backup.md#recovery-points",
         "Writes that had not reached the third replica are lost",
@@ -68,7 +69,8 @@ class Exemption(Enum):
         "limitations.md#after-several-faults-at-once",
         "A record that is corrupt on all replicas cannot be read",
     )
-    # The writes and responses of a region that was declared lost.
+    # The writes, responses and tables of a region that was declared lost. Atomic data and changes
+    # count only if that region was the primary one.
     FAILOVER = Limit(
         "limitations.md#by-an-operators-action",
         "loses the writes within the replication lag",
@@ -157,7 +159,8 @@ class Exemption(Enum):
         "limitations.md#data-model",
         "can miss or repeat an item whose index key changes meanwhile",
     )
-    # The results and errors of calls on a table whose drop has begun.
+    # A call that overlaps a table's drop, and misses records or fails. It never returns a wrong
+    # value.
     CONCURRENT_DROP = Limit(
         "reference/python.md#tables",
         "Calls that overlap the drop can fail or miss records",
@@ -167,23 +170,24 @@ class Exemption(Enum):
 
     # Availability.
 
-    # A request that fails after a fault. Drills and the soak test accept such errors too.
+    # A call that lacks the nodes which it needs, or whose node has just failed. The class of its
+    # error must fit that cause (``checks/availability/causes.py``).
     FAILED_REQUEST = Limit(
         "operate/availability.md#availability",
-        "A write that is in progress when a failure begins can have an unknown outcome",
+        "a call fails only if it lacks the nodes that it needs, or if one fails during the call",
     )
     # A write that asks for disks, in a cluster that has nodes with the memory engine.
     TOO_FEW_DISKS = Limit(
         "operate/production.md#storage-engines", "Tables must have the durability `none`"
     )
-    # A request that fails on a node which has reached one of its limits.
+    # A call that fails because a limit was reached, by the simulator's own count.
     OVERLOAD = Limit(
         "operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`"
     )
     # A DynamoDB write on a node that takes a jump of its clock for a stall, or a read in the first
     # half second.
     CLOCK_JUMP = Limit("dynamodb.md#retries", "The node then fails all writes for two seconds")
-    # A slow put that was sent around the time of a failure.
+    # A put that waits or has an unknown outcome, while a node that has received it is unavailable.
     WAITING_PUT = Limit(
         "reference/python.md#errors-and-retries",
         "A waiting write is resent only to the same node",
@@ -219,11 +223,12 @@ class Exemption(Enum):
         "reference/python.md#errors-and-retries",
         "A request waits within its timeout if only a node that has just started could serve it",
     )
-    # In the API model, a lock that is lost after a fault.
+    # In the API model, a lock whose holder a fault has disturbed for half of its time to live.
     INTERRUPTED_LOCK = Limit(
         "data.md#locks", "A holder loses its lock if it cannot renew it in time"
     )
-    # In the API model, a lock that is granted late or out of order after a fault.
+    # In the API model, a waiter that a fault has cost its place, or a lock that a recent fault has
+    # left without a holder.
     DELAYED_LOCK = Limit(
         "reference/python.md#locks",
         "After an outage, waiters can lose their places, and an unused lock can appear to be held",
@@ -256,7 +261,7 @@ class Exemption(Enum):
         "changes.md#after-a-loss-of-data",
         "The keys that the consumer received last may then stay wrong",
     )
-    # In the API model, changes that a consumer receives again after a fault.
+    # In the API model, the repetitions of a change that a fault has overlapped.
     REPEATED_DELIVERY = Limit(
         "changes.md#what-a-consumer-receives",
         "the next worker receives the keys of the last batch again",
@@ -269,7 +274,8 @@ class Exemption(Enum):
         "operate/backup.md#incomplete-backups",
         "the backup lacks it without being marked incomplete",
     )
-    # The backup of a healed cluster that still has corrupt records.
+    # The incomplete backup of a healed cluster in which ``w`` replicas of one partition have
+    # corrupt records.
     BACKUP_OF_DAMAGE = Limit("operate/backup.md#incomplete-backups", "or had damaged records")
     # The writes in a brief gap at the end of a backup, which the restore has mentioned.
     FINAL_GAP = Limit("operate/backup.md#choose-what-to-restore", "the command only prints a note")
@@ -284,8 +290,8 @@ class Exemption(Enum):
         "limitations.md#after-several-faults-at-once",
         "some damage is found late",
     )
-    # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted,
-    # or may have overlapped the creation of an index.
+    # The commit records and index claims of a write attempt whose outcome was unknown, or which a
+    # fault or the creation of an index has overlapped (``checks/dynamodb/interruptions.py``).
     INTERRUPTED_CALL = KnownFault(
         "an interrupted DynamoDB call leaves records behind",
         "limitations.md#known-faults",

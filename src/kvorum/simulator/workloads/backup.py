@@ -64,7 +64,7 @@ class BackupWorkload:
         outcome = self.back_up(is_healed=True)
         if outcome != "complete":
             world.fail_unless(
-                world.data_loss.of_backup(),
+                world.data_loss.of_backup() if outcome == "incomplete" else None,
                 "",
                 f"no backup: the backup of the healed cluster is {outcome}",
             )

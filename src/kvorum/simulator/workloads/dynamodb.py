@@ -287,6 +287,7 @@ class DynamoWorkload:
         sdk.writes = self._interruptions.attempts
         calls = RecordedCalls(sdk, history, self._random)
         await self._remove_limits(sdk)  # A delayed attempt may have set one again.
+        world.schedule.after(SECOND, world.availability.past.rate_limited.clear)
         await self._tokens.check_all_expire(sdk, self._random)
         needs_cleanup = self._interruptions.are_leftovers_possible
         if needs_cleanup:

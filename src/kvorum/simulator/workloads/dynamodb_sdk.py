@@ -114,7 +114,10 @@ class Sdk(CoroutineClient):
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
         world = self._world
         if name in NATIVE_ERRORS:
-            world.availability.on_end(call, NATIVE_ERRORS[name](f"{name}: {document}"))
+            # This name also reports a rate limit.
+            is_limited = name == "ThrottlingException" and world.availability.past.rate_limited
+            kind = Throttled if is_limited else NATIVE_ERRORS[name]
+            world.availability.on_end(call, kind(f"{name}: {document}"))
         if name == "ResourceNotFoundException" and world.exemptions.use(
             world.data_loss.of_denial(world.all_machines[target])
         ):

@@ -4,6 +4,7 @@ from enum import Enum
 
 from kvorum.errors import (
     BadRequest,
+    Conflict,
     KvorumError,
     NoNodeReachable,
     OutcomeUnknown,
@@ -35,7 +36,7 @@ class Cause(Enum):
         Exemption.QUEUED_WRITE,
         (*_UNSERVED, Overloaded),
     )
-    DISTANCE = "the nodes are too far apart for the timeout", Exemption.FAILED_REQUEST, _UNSERVED
+    SHORT_TIMEOUT = "the usual delays exceed the timeout", Exemption.FAILED_REQUEST, _UNSERVED
     OWN_HINTED_WRITE = "the client's own write is cut off", Exemption.OWN_HINTED_WRITE, _UNSERVED
     AWAITED_WRITE = "the write to include may be unreachable", Exemption.FAILED_REQUEST, _UNSERVED
     LOST_REGION = (
@@ -52,13 +53,14 @@ class Cause(Enum):
         (OutcomeUnknown, Overloaded),
     )
     MANY_SIBLINGS = "the limit of siblings is reached", Exemption.OVERLOAD, (TooManySiblings,)
-    RATE_LIMIT = "the table has a rate limit", Exemption.OVERLOAD, (Throttled, OutcomeUnknown)
+    RATE_LIMIT = "the table has a rate limit", Exemption.OVERLOAD, (Throttled,)
 
     DROPPING = (
         "the drop has not reached all nodes",
         Exemption.CONCURRENT_DROP,
         (*_UNSERVED, UnknownTable),
     )
+    CONDITION = "a conditional put has met another write", None, (Conflict,)
     OWN_QUORUM = "the call names more nodes than its region has", None, (BadRequest,)
     DROPPED = "the table is dropped", None, (UnknownTable,)
     # ``checks/data_loss.py`` names the exemption.

@@ -28,6 +28,7 @@ SILENCING: Final = (Trouble.DOWN, Trouble.CUT, Trouble.RESET, Trouble.LATE_DELIV
 UNFIT: Final = (Trouble.BAD_DISK, Trouble.DAMAGED, Trouble.WRONG_CLOCK, Trouble.LATE_SYNC)
 # The messages that a call may need in sequence, if it connects, is forwarded and reads first.
 HOPS_MAX: Final = 12
+SYNCS_MAX: Final = 3
 HINT_OVERHEAD_BYTES: Final = 300  # An upper bound on a hint's key, clock and addresses.
 
 
@@ -47,11 +48,11 @@ class Diagnosis:
         self._timeout_us = min(
             world.plan.client_timeout, world.plan.config.request_timeout_ms * 1000
         )
-        self._is_slow = self._now - call.began >= self._timeout_us // 2
+        self._is_slow = self._now - call.began >= min(self._timeout_us // 2, SECOND)
 
     def cause_of(self, error: type[KvorumError]) -> Cause | None:
         """Return the first cause that explains a class of error, and applies to the call."""
-        world, situation, table = self._world, self.situation, self.call.table
+        situation, table = self.situation, self.call.table
         tests: dict[Cause, Callable[[], object]] = {
             Cause.NO_NODE: lambda: not situation.reached(self._silences),
             Cause.TOO_FEW_DISKS: self._lacks_only_disks,
@@ -64,7 +65,7 @@ class Diagnosis:
             Cause.OVERTAKEN: lambda: self._is_interrupted() and self._has_later_write(),
             Cause.ELECTION: self._may_await_election,
             Cause.QUEUED: self._is_queued,
-            Cause.DISTANCE: self._is_too_far,
+            Cause.SHORT_TIMEOUT: self._has_too_short_timeout,
             Cause.OWN_HINTED_WRITE: self._needs_own_hinted_write,
             Cause.AWAITED_WRITE: self._may_await_unreachable_write,
             Cause.LOST_REGION: self._is_region_declared_lost,
@@ -73,11 +74,10 @@ class Diagnosis:
             Cause.MANY_SIBLINGS: self._has_many_siblings,
             Cause.RATE_LIMIT: lambda: table in self._past.rate_limited,
             Cause.DROPPING: self._overlaps_drop,
+            Cause.CONDITION: self._may_meet_other_write,
             Cause.OWN_QUORUM: self._has_too_large_quorum,
             Cause.DROPPED: lambda: table in self._past.dropped_at,
-            Cause.LOST_TABLE: lambda: (
-                table and world.exemptions.use(world.data_loss.of_table(table))
-            ),
+            Cause.LOST_TABLE: self._may_have_lost_table,
         }
         fitting = [cause for cause in tests if issubclass(error, cause.errors)]
         return next((cause for cause in fitting if tests[cause]()), None)
@@ -183,16 +183,25 @@ class Diagnosis:
         health = Health(world, self._past.received_at.get(get.query.context, 0) - self._timeout_us)
         return any(map(self._counts, health.among(world.all_machines, self.call.client.host)))
 
+    def _may_meet_other_write(self) -> bool:
+        put = self.call.request
+        if not (isinstance(put, Put) and put.is_checked_by_timestamp):
+            return False
+        return len(self._past.writes[record_of(put)]) > 1
+
     def _has_too_large_quorum(self) -> bool:
         sizes = [
             len(one.owners) for need in self.call.needs for one in self.situation.replicas(need)
         ]
         return self.call.own_quorum > min(sizes, default=0)
 
-    def _is_too_far(self) -> bool:
+    def _has_too_short_timeout(self) -> bool:
         hosts = (*self.situation.owners, *self.situation.contacts, self.call.client.host)
-        distance = max(self._world.plan.distance(one, other) for one in hosts for other in hosts)
-        return self._is_slow and HOPS_MAX * distance >= min(self._timeout_us, SECOND)
+        plan = self._world.plan
+        hop_us = max(plan.distance(one, other) for one in hosts for other in hosts)
+        hop_us += 2 * plan.delay + plan.gather
+        needed_us = HOPS_MAX * hop_us + SYNCS_MAX * plan.disk_delay
+        return self._is_slow and needed_us >= min(self._timeout_us, SECOND)
 
     def _is_region_declared_lost(self) -> bool:
         machines = self._world.all_machines
@@ -268,6 +277,14 @@ class Diagnosis:
             self._past.sent_to[one.request.put_id] for one in writes if isinstance(one.request, Put)
         ]
         return sum(map(len, attempts)) > MAX_SIBLINGS
+
+    def _may_have_lost_table(self) -> bool:
+        world, table = self._world, self.call.table
+        contacts = [
+            world.all_machines[one] for one in self.situation.contacts if one in world.all_machines
+        ]
+        exemptions = [world.data_loss.of_table(table), *map(world.data_loss.of_denial, contacts)]
+        return bool(table) and any(map(world.exemptions.use, exemptions))
 
     def _overlaps_drop(self) -> bool:
         """Return whether some nodes may know of the table's drop, while others do not."""

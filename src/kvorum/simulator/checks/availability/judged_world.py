@@ -13,6 +13,9 @@ class TableLosses(Protocol):
     def of_table(self, name: str) -> Exemption | None:
         """Return why all nodes may have lost the settings of a table, or None."""
 
+    def of_denial(self, machine: Machine) -> Exemption | None:
+        """Return why a node may deny that a table exists, or None."""
+
 
 class JudgedWorld(NodeWorld, Protocol):
     """``World`` implements this, and documents the attributes."""

@@ -7,6 +7,7 @@ that it has a problem therefore gets no excuse.
 
 from typing import Final
 
+from kvorum.base.thresholds import RAFT_LOG_BYTES
 from kvorum.protocol.health.repair import RepairState
 from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.machine import Machine
@@ -28,6 +29,19 @@ class NodeWatch:
         self._machine = machine
         self._state: tuple[bool, ...] = ()
         self._clock_error_us = 0
+
+    def _may_find_loss(self) -> bool:
+        """Return whether a running node can discover that it lacks data.
+
+        It can find damage or a rollback late, or find that the entries which it has missed are no
+        longer in their Raft log. Only a plan with small logs writes enough for that.
+        """
+        machine = self._machine
+        return (
+            machine.has_damaged_files
+            or bool(machine.world.ledger.losses(machine, None))
+            or RAFT_LOG_BYTES.name in machine.world.plan.thresholds
+        )
 
     def observe(self) -> None:
         """Compare the machine's state with the recorded one. This runs in every iteration."""
@@ -56,6 +70,8 @@ class NodeWatch:
             )
             if not (node.catch_up.count or node.partitions.initializing or node.partitions.stale):
                 troubles.set(Trouble.NO_DATA, False, now)
+            elif self._may_find_loss():
+                troubles.set(Trouble.NO_DATA, True, now)
         error_us = machine.skew + machine.clock_error
         state = (
             process is None or machine.paused or process.stopping is not None,

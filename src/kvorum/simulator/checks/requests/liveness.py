@@ -52,6 +52,7 @@ from kvorum.errors import OutcomeUnknown, QuorumNotMet
 from kvorum.model.key_hashing import engine_key
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.runtime.troubles import Trouble
 from kvorum.wire.client_frames import READ_FIRST
 
 if TYPE_CHECKING:
@@ -238,7 +239,11 @@ class LivenessChecker:
         def is_lost(a: int, b: int) -> bool:
             # A crash or a whole restart can fall between two samples.
             since = max(self._reachable_since.get((a, b), NEVER), machines[b].started_at)
-            return since > time or machines[b].process is None
+            lacks_data = any(
+                one.trouble is Trouble.NO_DATA and one.ended > time
+                for one in machines[b].troubles.periods
+            )
+            return since > time or machines[b].process is None or lacks_data
 
         lost = [(a, b) for a in machines for b in machines if is_lost(a, b)]
         return not is_lost(host, member) and any(
