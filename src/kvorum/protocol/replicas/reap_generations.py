@@ -283,15 +283,15 @@ class ReapGenerations:
             if member != self._shared.me:
                 self._shared.env.send(member, GenerationQuery(partition))
 
-    def on_query(self, query: GenerationQuery) -> GenerationState | None:
+    def on_query(self, query: GenerationQuery, has_storage_fault: bool) -> GenerationState | None:
         """Return the response to a peer's query, or None if the partition does not exist."""
         partition = query.partition
         if not 0 <= partition < self._partitions.ring.partitions:
             return None
         state = self.state_of(partition)
-        # This node could not enter the generation of a new round, and its replica would then be
-        # unreadable for the nodes that have entered it. This response ends the round.
-        state.adopted &= not self._shared.store.buffer.has_storage_fault
+        # A node with a storage fault could not enter the generation of a new round. Its replica
+        # would then be unreadable for the nodes that have, so this response ends the round.
+        state.adopted &= not has_storage_fault
         return state
 
     def state_of(self, partition: int) -> GenerationState:
