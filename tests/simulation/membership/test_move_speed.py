@@ -1,5 +1,6 @@
 """Joins, leaves and refills wait for no timers, waste few queries, and report their progress."""
 
+from statistics import median
 from typing import Final
 
 import pytest
@@ -98,14 +99,15 @@ def test_long_move_reports_true_sizes_and_estimates():
             estimates.append((world.schedule.now / 1e6, moves.seconds))
             assert_mentions(moves_text(moves), "left, limited by the")
         cluster.sleep(0.5)
-    middle_at, middle = estimates[len(estimates) // 2]
-    assert middle > 3
     # The estimate covers the transfer. Status reports the verification after it separately. That
     # verification can still fetch a record that a client has just written, so the last few records
     # do not count.
     nearly_all = 0.999 * max(received.values())
     transferred_at = min(at for at, count in received.items() if count >= nearly_all)
-    assert middle == pytest.approx(transferred_at - middle_at, rel=0.5)
+    # The rate varies, so a single estimate says little.
+    ratios = [left / (transferred_at - at) for at, left in estimates if transferred_at - at > 3]
+    assert len(ratios) > 10
+    assert median(ratios) == pytest.approx(1, rel=0.5)
 
     decommission(world, world.machines[4])
     while not cluster.has_settled(3):
