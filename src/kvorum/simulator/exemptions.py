@@ -202,7 +202,7 @@ class Exemption(Enum):
         "operate/availability.md#writes-without-enough-owners",
         "it can delay a client's first write by about a second",
     )
-    # A slow get that waited for a node with hints, which had just become unreachable.
+    # A slow read, also by a put, that waited for a node with hints which had just become silent.
     SILENT_HOLDER = Limit(
         "operate/availability.md#which-owners-a-read-needs",
         "reads wait until it counts as down",

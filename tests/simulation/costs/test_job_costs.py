@@ -218,7 +218,7 @@ def test_verification_of_reads_stays_within_its_budget(
     def list_keys(budget: int) -> tuple[int, float]:
         """Return the rows that listings read, and their duration in seconds."""
         monkeypatch.setattr(CHECKED_ROWS_PER_SECOND, "value", budget)
-        with Cluster(NODES) as cluster:
+        with Cluster(NODES, engine="lmdb") as cluster:  # The default engine has checksums instead.
             scenario = Scenario(cluster, Scale(records=10), tmp_path)
             costs.clear()
             start = cluster.now

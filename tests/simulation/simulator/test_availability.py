@@ -26,7 +26,7 @@ def world():
     world = World(Plan(1, 3, 3, 8, (TABLE,)), Trace(False))
     world.start()
     world.add_client(knows_all=True)
-    wait(world, 2)
+    wait(world, 6)  # Until no node counts as starting.
     return world
 
 

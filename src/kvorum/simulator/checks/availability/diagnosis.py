@@ -124,7 +124,15 @@ class Diagnosis:
         return any(one.trouble in troubles and self._counts(one) for one in periods)
 
     def _has_only_empty_owners(self) -> bool:
-        """Return whether the owners must first learn from others which tombstones were removed."""
+        """Return whether the owners must first learn from others which tombstones were removed.
+
+        Requests wait for that, unless the other nodes are unavailable.
+        """
+        if not (
+            self._is_slow
+            or any(map(self._counts, self.situation.troubles(self._world.all_machines)))
+        ):
+            return False
         of_node = self.situation.health.of_node
         for need in self.call.needs:
             for replicas in self.situation.replicas(need):
@@ -228,7 +236,9 @@ class Diagnosis:
         writes = self._own_writes()
         earlier = writes[: writes.index(self.call)] if writes else []
         turn_at = max([self._past.busy_until[write] for write in earlier], default=0)
-        return turn_at > max(self.call.began, self._now - self._world.plan.stretched(RECOVERY_US))
+        if turn_at - self.call.began < RETRY_ATTEMPT_TIMEOUT_US:
+            return False
+        return turn_at > self._now - self._world.plan.stretched(RECOVERY_US)
 
     def _needs_own_hinted_write(self) -> bool:
         call, request = self.call, self.call.request

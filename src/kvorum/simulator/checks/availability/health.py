@@ -40,6 +40,8 @@ class Health:
         return [one for one in log.periods if one.ended + self._recovery_of(one) >= self._since]
 
     def _recovery_of(self, period: Period) -> int:
+        if period.began == 0:
+            return 0  # Requests wait for the nodes of a new cluster.
         looks_down = period.trouble in DELAYS and is_long(period)
         return self._recovery_us if looks_down or period.trouble in OUTAGES else BRIEF_RECOVERY_US
 

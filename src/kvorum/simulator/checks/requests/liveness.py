@@ -9,7 +9,7 @@ long, because it may be forwarded repeatedly to nodes that reach only one other 
 waits for its connections. If there is such a node, a put that may move is excused for a third
 period, because its first attempts expire during these waits.
 One more period is also allowed for a put that needs fallback nodes, because it first looks for
-owners, and for a get shortly after a failure, because it may wait for a node with hints.
+owners, and for a read shortly after a failure, because it may wait for a node with hints.
 
 An operation that was entitled from its start must not be refused for lack of nodes either. Its
 coordinator has to wait until its connections are reestablished. Only a get that needs particular
@@ -361,11 +361,12 @@ class LivenessChecker:
         world = self._world
         if operation.table.atomic:
             return []
+        has_hints = any(one.node.hint_holders.is_active for one in world.running)
+        is_recent = began < self._failed_at + FAILURE_NOTICED_US + 2 * LIMIT_US
+        reads = isinstance(request, Get) or request.flags & READ_FIRST
+        excuses = [Exemption.SILENT_HOLDER] if reads and has_hints and is_recent else []
         if isinstance(request, Get):
-            has_hints = any(one.node.hint_holders.is_active for one in world.running)
-            is_recent = began < self._failed_at + FAILURE_NOTICED_US + 2 * LIMIT_US
-            return [Exemption.SILENT_HOLDER] if has_hints and is_recent else []
-        excuses = []
+            return excuses
         if request.repeatable and needed > 2 and self._stranded_at >= began:
             excuses.append(Exemption.EXPIRED_ATTEMPTS)
         owners = _Quorum(needed, self._owners_for(request))
