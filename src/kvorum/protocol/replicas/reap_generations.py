@@ -28,6 +28,8 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
+from msgspec.structs import replace
+
 from kvorum.base.durations import REAP_REPORT_WAIT
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.record import record_digest
@@ -283,16 +285,22 @@ class ReapGenerations:
             if member != self._shared.me:
                 self._shared.env.send(member, GenerationQuery(partition))
 
-    def on_query(self, query: GenerationQuery, has_storage_fault: bool) -> GenerationState | None:
-        """Return the response to a peer's query, or None if the partition does not exist."""
+    def on_query(
+        self, member: int, query: GenerationQuery, has_storage_fault: bool
+    ) -> GenerationState | None:
+        """Answer a peer's query. Return the response, unless it is sent here or there is none."""
         partition = query.partition
         if not 0 <= partition < self._partitions.ring.partitions:
             return None
         state = self.state_of(partition)
-        # A node with a storage fault could not enter the generation of a new round. Its replica
-        # would then be unreadable for the nodes that have, so this response ends the round.
-        state.adopted &= not has_storage_fault
-        return state
+        if not has_storage_fault:
+            return state
+        # This node could not enter the generation of a new round, and its replica would then be
+        # unreadable for the nodes that have. The first message ends such a round. The second is
+        # for a peer that asks because it lags behind.
+        self._shared.env.send(member, replace(state, adopted=False))
+        self._shared.env.send(member, state)
+        return None
 
     def state_of(self, partition: int) -> GenerationState:
         """Return the message that reports this node's reap generation for a partition."""

@@ -73,7 +73,7 @@ class GenerationState(Message, tag=72):
     # Identifies the last round of tombstone removal that actually removed data, or 0 if none is
     # known.
     dropped: NonNegative
-    # False if the sender does not serve the partition yet, or cannot store a new generation.
+    # False if the sender does not serve the partition yet, or cannot join a new round.
     adopted: bool = True
 
 

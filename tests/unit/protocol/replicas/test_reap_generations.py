@@ -47,6 +47,20 @@ def test_replica_defers_writes_while_it_may_have_missed_a_tombstone_purge() -> N
     assert receive_record(harness, FIFTH) == OK
 
 
+def test_node_that_cannot_write_ends_a_round_but_still_reports_its_generation() -> None:
+    harness = OneNode(durable=True)
+    partition = harness.partition_of()
+    enter_generation(harness)
+    harness.disk.free_bytes = 0
+    harness.end_turn()
+    harness.env.sent.clear()
+    assert harness.node.on_control(2, GenerationQuery(partition)) is None
+    assert harness.env.sent == [
+        (2, GenerationState(partition, FIFTH, FIRST_GENERATION, adopted))
+        for adopted in (False, True)
+    ]
+
+
 def test_node_ignores_tombstone_purges_in_partitions_that_it_does_not_own() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
     harness = OneNode(count=9)
