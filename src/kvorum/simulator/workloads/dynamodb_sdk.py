@@ -6,6 +6,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from kvorum.base.durations import FREEZE_BACKLOG
+from kvorum.base.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled
 from kvorum.simulator.checks.availability.calls import Call
@@ -103,6 +104,8 @@ class Sdk(CoroutineClient):
         # A node refuses writes for a while after a pause, or after a jump of its clock.
         text, needs = f"{query.operation} on member {target}", (Majority.OF_OWNERS,)
         call = Call(text, self._io, needs, writes=True, target=target, settle_us=FREEZE_BACKLOG.us)
+        if query.operation == "TransactWriteItems":
+            call.settle_us += TRANSACTION_TIMEOUT_US.value  # It waits for its earlier attempts.
         try:
             answer = await self.run(request)
         except KvorumError as error:

@@ -126,7 +126,8 @@ class SimulatedConsumer:
                 call = self._call(client)
                 await worker.confirm([change for change in changes if random.random() < 0.9])
             except KvorumError as error:
-                self._world.availability.on_end(call, error)
+                if not isinstance(error, ChangesLost):  # It recurs, and ``problems`` judges it.
+                    self._world.availability.on_end(call, error)
                 self._world.schedule.note(f"consumer of {self.table}: {error}")
                 await process.sleep(RETRY_US)
 

@@ -24,6 +24,8 @@ class Call:
     request: Request[Any] | None = None
     writes: bool = False
     target: int = 0  # The only member that may serve the call, or 0 for any member.
+    # What a write looks for first, if that is more than it needs.
+    preferred: tuple[Need, ...] = ()
     own_quorum: int = 0  # The ``r`` or ``w`` that the call itself names, if any.
     # The time that the call needs after a trouble, beyond the recovery of the nodes.
     settle_us: int = 0
@@ -40,6 +42,8 @@ def call_of(text: str, client: SimulatedIoAdapter, table: TablePlan, request: Re
         call.needs = (Majority.OF_OWNERS,)
     elif isinstance(request, Put):
         call.needs, call.own_quorum = _needs_of_put(table, request), request.options.w
+        call.preferred = (Write(call.own_quorum or table.w, sloppy=False),)
+        call.preferred += (Read(table.r),) if request.flags & READ_FIRST else ()
     else:
         r = request.query.r if isinstance(request, ControlRequest) else cast("Get", request).r
         call.needs, call.own_quorum = (

@@ -29,13 +29,14 @@ class Cause(Enum):
     STARTING = "a needed node has just started", Exemption.STARTING_NODE, (Overloaded,)
     EMPTY_REPLICAS = "no healthy owner has data", Exemption.EMPTY_REPLICAS, (*_UNSERVED, Overloaded)
     INTERRUPTED = "a node has failed during the write", Exemption.WAITING_PUT, (OutcomeUnknown,)
-    OVERTAKEN = "a later write has overtaken the write", Exemption.WAITING_PUT, (Overloaded,)
+    DEADLINE = "a delayed write has missed its deadline", Exemption.WAITING_PUT, (Overloaded,)
     ELECTION = "the leader may just have failed", Exemption.FAILED_REQUEST, _UNSERVED
     QUEUED = (
         "an earlier write of the key was slow",
         Exemption.QUEUED_WRITE,
         (*_UNSERVED, Overloaded),
     )
+    SEARCH = "the write has looked for owners", Exemption.SEARCH_FOR_OWNERS, _UNSERVED
     SHORT_TIMEOUT = "the usual delays exceed the timeout", Exemption.FAILED_REQUEST, _UNSERVED
     OWN_HINTED_WRITE = "the client's own write is cut off", Exemption.OWN_HINTED_WRITE, _UNSERVED
     AWAITED_WRITE = "the write to include may be unreachable", Exemption.FAILED_REQUEST, _UNSERVED

@@ -62,9 +62,10 @@ class Diagnosis:
             Cause.STARTING: lambda: not self.is_served and self._has_started(situation.members),
             Cause.EMPTY_REPLICAS: self._has_only_empty_owners,
             Cause.INTERRUPTED: self._is_interrupted,
-            Cause.OVERTAKEN: lambda: self._is_interrupted() and self._has_later_write(),
+            Cause.DEADLINE: self._may_miss_deadline,
             Cause.ELECTION: self._may_await_election,
             Cause.QUEUED: self._is_queued,
+            Cause.SEARCH: self._may_search_for_owners,
             Cause.SHORT_TIMEOUT: self._has_too_short_timeout,
             Cause.OWN_HINTED_WRITE: self._needs_own_hinted_write,
             Cause.AWAITED_WRITE: self._may_await_unreachable_write,
@@ -117,7 +118,8 @@ class Diagnosis:
         """
         situation = self.situation
         with_owner = any(situation.is_served(self._counts, [one]) for one in situation.owners)
-        if self.is_served and (with_owner or not situation.owners):
+        # Any owner of an atomic key can be its leader.
+        if self.is_served and with_owner and not self._is_atomic:
             return False
         members = situation.owners if self.is_served else situation.members
         periods = [period for member in members for period in situation.health.of_node(member)]
@@ -168,6 +170,22 @@ class Diagnosis:
             # Such a put moves to another node as soon as it can.
             return any(one.changed_at >= self._now - self._notice_us for one in troubles)
         return any(True for _ in troubles)
+
+    def _may_miss_deadline(self) -> bool:
+        """An attempt that can move, or that a later write has overtaken, must start in time."""
+        is_delayed = self._now - self.call.began >= RETRY_ATTEMPT_TIMEOUT_US
+        if not (self.call.writes and (is_delayed or len(self._own_writes()) > 1)):
+            return False
+        return not self.is_served or self._is_interrupted() or self._may_await_election()
+
+    def _may_search_for_owners(self) -> bool:
+        """A write spends up to a second more on finding its owners before it does without them."""
+        is_in_time = self._now - self.call.began < 2 * self._world.plan.stretched(SECOND)
+        return (
+            self._is_slow
+            and is_in_time
+            and not self.situation.is_served(self._counts, needs=self.call.preferred)
+        )
 
     def _may_await_election(self) -> bool:
         if not self._is_atomic:
@@ -227,9 +245,6 @@ class Diagnosis:
         return [
             one for one in writes if one.client is call.client and busy_until[one] >= call.began
         ]
-
-    def _has_later_write(self) -> bool:
-        return self._own_writes()[-1:] != [self.call]
 
     def _is_queued(self) -> bool:
         """Return whether an earlier write, which is judged by itself, has left too little time."""

@@ -5,6 +5,7 @@ from functools import cached_property
 from typing import cast
 
 from kvorum.base.overrides import override
+from kvorum.client.core.node_connection import BACKOFF_MAX_US
 from kvorum.model.cluster.machines import FailureDomains
 from kvorum.model.cluster.regions import entries_of, primary_region_of
 from kvorum.model.cluster.topology import Topology
@@ -29,6 +30,9 @@ class Situation:
         self._call = call
         self._topologies = topologies
         self.health = Health(world, since)
+        # While another region serves a client, it connects to its own only after a pause.
+        pause_us = BACKOFF_MAX_US if world.plan.regions else 0
+        self._contact_health = Health(world, since - pause_us)
         routes = call.client.session.routes
         given = [world.member_at(connection.address) for connection in routes.given]
         regions = [world.all_machines[one].region for one in given if one in world.all_machines]
@@ -91,7 +95,8 @@ class Situation:
 
     def reached(self, counts: Counts) -> set[int]:
         """Return the healthy contacts of the client."""
-        return {one for one in self.contacts if not any(map(counts, self.troubles([one])))}
+        among, host = self._contact_health.among, self._call.client.host
+        return {one for one in self.contacts if not any(map(counts, among([one], host)))}
 
     def is_served(
         self,
@@ -99,6 +104,7 @@ class Situation:
         through: Collection[int] = (),
         uses_fallbacks: bool = True,
         needs_disks: bool = True,
+        needs: tuple[Need, ...] = (),
     ) -> bool:
         """Return whether healthy nodes that include ``through`` meet the call's needs."""
         reached = self.reached(counts)
@@ -109,7 +115,7 @@ class Situation:
         ]
         return bool(groups) and all(
             any(_is_met(need, replicas, group) for group in groups)
-            for need in self._call.needs
+            for need in needs or self._call.needs
             for replicas in {
                 one if uses_fallbacks else Replicas(one.owners) for one in self.replicas(need)
             }
