@@ -52,7 +52,7 @@ def test_node_that_cannot_write_ends_a_round_but_still_reports_its_generation() 
     partition = harness.partition_of()
     enter_generation(harness)
     harness.disk.free_bytes = 0
-    harness.end_turn()
+    assert not harness.store.end_turn()
     harness.env.sent.clear()
     assert harness.node.on_control(2, GenerationQuery(partition)) is None
     assert harness.env.sent == [

@@ -278,19 +278,24 @@ class Diagnosis:
         return needed > min(config.hint_bytes_max, config.hint_bytes_per_peer_max)
 
     def _has_many_requests(self) -> bool:
-        """Return whether that many calls were open at once. An abandoned attempt stays open too."""
+        """Return whether that many attempts may have been open at once.
+
+        A slow call is sent again and again, and a node works on each attempt until its timeout.
+        """
         config = self._world.plan.config
-        periods = []
+        timeout_us = config.request_timeout_ms * 1000
+        loads = []  # The beginning and end of each call, and its number of open attempts.
         for call, until in self._past.busy_until.items():
-            may_be_abandoned = until - call.began >= RETRY_ATTEMPT_TIMEOUT_US
-            periods.append(
-                (call.began, until + may_be_abandoned * config.request_timeout_ms * 1000)
+            repeats = (
+                min(min(until, self._now) - call.began, timeout_us) // RETRY_ATTEMPT_TIMEOUT_US
             )
-        periods = [period for period in periods if period[1] >= self.call.began]
+            end = until + timeout_us * bool(repeats)
+            if end >= self.call.began:
+                loads.append((max(call.began, self.call.began), end, 1 + repeats))
         return any(
-            sum(began <= moment <= until for began, until in periods)
+            sum(count for began, end, count in loads if began <= moment <= end)
             > config.requests_in_flight_max
-            for moment in {max(began, self.call.began) for began, _ in periods}
+            for moment, _, _ in loads
         )
 
     def _has_many_siblings(self) -> bool:
