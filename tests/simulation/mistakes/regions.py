@@ -23,6 +23,7 @@ from kvorum.protocol.members import handshake
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA, Partition, Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.requests import put
+from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet, ReplicaSets
@@ -204,6 +205,17 @@ def waits_for_a_lost_region(patch: Patch) -> None:
 def streams_to_outdated_remote_owners(patch: Patch) -> None:
     """A Raft leader never notices that a region was added, or that its owners have changed."""
     patch.setattr(RaftLeader, "regions", property(lambda self: self.replicas.regions))
+
+
+def reads_from_former_remote_owners(patch: Patch) -> None:
+    """A read that has outlasted a move in another region asks the owners from before the move."""
+    original = RemoteRegionRead.__init__
+
+    def initialize(self: RemoteRegionRead, get: QuorumRead, partition: int) -> None:
+        original(self, get, partition)
+        self._untried_owners = [owner for owners in get.replicas.regions for owner in owners]
+
+    patch.setattr(RemoteRegionRead, "__init__", initialize)
 
 
 def reads_ranges_in_one_region_only(patch: Patch) -> None:

@@ -19,6 +19,7 @@ from kvorum.simulator.faults.membership_changes import add_member, declare_lost,
 from kvorum.simulator.faults.region_faults import leave_region, move_home, wiped_region
 from kvorum.simulator.plans.generate_multi_region import REGIONS, draw_regions
 from kvorum.simulator.plans.plan import Plan, PlannedFault, TablePlan
+from kvorum.simulator.plans.variations import with_variations
 from kvorum.wire.batch_client import Link
 from tests.simulation.membership.test_rebalancing import Mover, planner_disabled
 from tests.simulation.mistakes.core import Mistake, Patch
@@ -31,6 +32,7 @@ from tests.simulation.mistakes.regions import (
     follows_the_higher_epoch,
     keeps_serving_after_being_declared_lost,
     never_compares_regions,
+    reads_from_former_remote_owners,
     reads_ranges_in_one_region_only,
     reaps_in_one_region,
     reaps_without_an_unreachable_region,
@@ -423,6 +425,17 @@ def test_wiped_region_restarts_with_the_current_topology() -> None:
 def test_checker_catches_a_range_read_that_ignores_other_regions(monkeypatch: Patch) -> None:
     reads_ranges_in_one_region_only(monkeypatch)
     assert_checker_catches("reads_ranges_in_one_region_only", draw_spare_nodes, "range differs")
+
+
+@pytest.mark.long
+def test_checker_catches_a_read_from_a_former_owner_in_another_region(monkeypatch: Patch) -> None:
+    reads_from_former_remote_owners(monkeypatch)
+    assert_checker_catches(
+        "reads_from_former_remote_owners",
+        lambda seed: with_variations(draw_regions(seed)),
+        "renewed",
+        first=18301316,
+    )
 
 
 def draw_spare_nodes(seed: int) -> Plan:

@@ -21,11 +21,13 @@ class RemoteRegionRead(ReplyHandler):
 
     __slots__ = ("_epoch", "_owner", "_untried_owners", "get")
 
-    def __init__(self, get: "QuorumRead", epoch: int) -> None:
+    def __init__(self, get: "QuorumRead", partition: int) -> None:
         self.wants_disk = False
         self.get = get
-        self._epoch = epoch
-        regions = get.replicas.regions
+        # The owners and the epoch must come from the same topology, which can be newer than the
+        # read. A former owner would accept a newer epoch, and respond that the key has no value.
+        self._epoch = get.core.ring.epoch
+        regions = get.core.requests.replica_sets.remote_owners(partition)
         self._untried_owners: list[RemoteReplica] = [
             owner for owners in regions for owner in owners
         ]

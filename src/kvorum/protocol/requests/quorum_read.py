@@ -648,7 +648,7 @@ class QuorumRead(HintReader):
         """Read from another region if there is one, and then finish."""
         if self.remote_state is RemoteState.NOT_STARTED and self.replicas.regions:
             self.remote_state = RemoteState.IN_PROGRESS
-            RemoteRegionRead(self, self.core.ring.epoch).try_next_owner()
+            RemoteRegionRead(self, self._partition).try_next_owner()
         elif self.remote_state in (
             RemoteState.NOT_STARTED,
             RemoteState.FINISHED,
