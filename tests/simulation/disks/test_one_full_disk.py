@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+import kvorum
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.testing import Cluster
 
@@ -62,3 +63,13 @@ def test_node_that_cannot_write_still_serves_reads_while_tombstones_are_due() ->
         cluster.sleep(30)
         cluster.kill("b")
         assert {found.value for found in table.get_many(KEYS)} == {b"ann"}
+
+
+def test_forwarded_put_passes_over_an_owner_that_cannot_write() -> None:
+    with Cluster(6) as cluster:
+        cluster._machine("a").disk.fail_append = True
+        table = kvorum.connect(cluster.address("d"), only_given=True).table("default")
+        keys = [f"key{number}" for number in range(200)]
+        for key in keys:
+            table.put(key, b"ann")
+        assert {found.value for found in table.get_many(keys)} == {b"ann"}
