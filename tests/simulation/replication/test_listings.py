@@ -47,7 +47,9 @@ def test_listings_keep_their_guarantees_under_faults(offsets: range, monkeypatch
 
     monkeypatch.setattr(RecordPages, "_respond", count_rows)
     for seed in (first_seed() + offset for offset in offsets):
-        result = run_plan(draw_listings(seed))
+        plan = draw_listings(seed)
+        plan.last_outage = True
+        result = run_plan(plan)
         assert not result.failures, "\n".join([*result.failures, f"draw_listings({seed})"])
         seen["listings"] += result.counts["listings checked for omissions"]
     assert all(seen.values()), seen

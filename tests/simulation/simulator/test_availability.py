@@ -1,5 +1,7 @@
 """An error needs a cause that explains its class, at its time."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvorum.client.ops.requests import make_get
@@ -8,13 +10,16 @@ from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.availability.calls import call_of
 from kvorum.simulator.checks.availability.needs import Group, Read, Replicas, Write
 from kvorum.simulator.plans.generate import draw_plan
-from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace import Trace
+from tests.simulation.mistakes import further_refusals as further
 from tests.simulation.mistakes.refusals import REFUSALS
+from tests.support.plans import draw_atomic, draw_cuts
 from tests.support.seeds import FIRST_FIXED_SEED
+from tests.support.stored_plans.guards import assert_checker_catches
 
 TABLE = TablePlan("default", 2, 2, Durability.QUORUM)
 ERRORS = (BadRequest, NoNodeReachable, Overloaded, QuorumNotMet, UnknownTable)
@@ -102,3 +107,50 @@ def test_default_seeds_catch_a_wrong_refusal(plant, monkeypatch):
     plans = map(draw_plan, range(FIRST_FIXED_SEED, FIRST_FIXED_SEED + SEEDS))
     results = (run_plan(with_variations(plan), until="unavailable") for plan in plans)
     assert any("unavailable" in map(checker_of, result.failures) for result in results)
+
+
+def varied(draw):
+    return lambda seed: with_variations(draw(seed))
+
+
+def draw_updates(seed):
+    """Return a default plan in which every call is an update of a last-write-wins key."""
+    plan = with_variations(draw_plan(seed))
+    default = plan.tables[0]
+    work = tuple(replace(one, kind="update", table="latest") for one in plan.work[::2])
+    tables = (default, replace(default, name="latest", lww=True))
+    return replace(plan, tables=tables, work=work, faults=(), points=(), default_calls=True)
+
+
+def draw_listings_beside_a_paused_node(seed):
+    work = [PlannedWork(0, 1, "blind", "default", key, key) for key in range(8)]
+    work += [PlannedWork(at * SECOND // 4, 1, "keys", "default") for at in range(16, 24)]
+    pause = PlannedFault(SECOND, "pause", 1 + seed % 5, duration=9 * SECOND)
+    plan = Plan(seed, 5, 3, 8, (TABLE,), clients=1, keys=8, duration=9 * SECOND, default_calls=True)
+    return replace(plan, work=tuple(work), faults=(pause,))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("plant", "draw", "checker"),
+    [
+        (further.replica_reports_a_crash_as_a_lost_disk, varied(draw_plan), "unavailable"),
+        (further.client_queues_writes_behind_a_refused_write, varied(draw_plan), "unavailable"),
+        (further.delete_takes_a_moving_partition_for_a_moved_one, varied(draw_plan), "unavailable"),
+        (further.update_is_forwarded_to_a_silent_first_owner, draw_updates, "unavailable"),
+        (
+            further.put_awaits_a_silent_owner_although_fallbacks_suffice,
+            varied(draw_cuts),
+            "not prompt",
+        ),
+        (further.rerouted_atomic_request_leaks_a_slot, varied(draw_atomic), "stuck"),
+        (
+            further.listing_asks_silent_owners_first,
+            draw_listings_beside_a_paused_node,
+            "not prompt",
+        ),
+    ],
+)
+def test_checker_catches_a_refusal_or_hang_in_a_rare_situation(plant, draw, checker, monkeypatch):
+    plant(monkeypatch)
+    assert_checker_catches(plant.__name__, draw, checker, FIRST_FIXED_SEED)

@@ -113,9 +113,9 @@ class SimulatedProgram(Program):
             return self.excuse_after_fault(Exemption.FAILED_REQUEST, began)
         errors = [OutcomeUnknown(), Overloaded()] if isinstance(error, CommandError) else [error]
         needs = (Read(self.n), Write(self.n, sloppy=False), *Majority)
-        calls = [Call("a step", client, needs, writes=True) for client in self.world.clients]
-        for call in calls:
-            call.began = began
+        calls = [
+            Call("a step", client, needs, writes=True, began=began) for client in self.world.clients
+        ]
         return any(self.world.availability.excuses(call, one) for call in calls for one in errors)
 
     def step_of(self, kind):

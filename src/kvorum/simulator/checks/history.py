@@ -314,7 +314,9 @@ class History(OutcomeObserver):
         ring = self._world.ring_of_member(process.machine.member)
         number = ring.partition_of_engine_key(key)
         for owner in (*ring.write_replicas(number), *ring.keepers(number)):
-            machine = self._world.all_machines[owner]
+            machine = self._world.all_machines.get(owner)
+            if machine is None:
+                continue  # It has joined, but has not started yet.
             running = machine.process
             if running is None or self._world.ledger.losses(machine, key, asked_at):
                 # Count this owner, because it might still have had the record when the fallback

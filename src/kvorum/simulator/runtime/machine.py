@@ -114,8 +114,6 @@ class Machine:
     def put_in_force(self, topology: Topology) -> None:
         """Record that the node has applied a topology."""
         self._applied_topologies.append((self.world.schedule.now, topology))
-        # It may have become an owner of partitions that it has yet to receive.
-        self.troubles.set(Trouble.NO_DATA, True, self.world.schedule.now)
 
     def has_damaged(self, lo: bytes, hi: bytes) -> bool:
         return isinstance(self.engine, SimulatedEngine) and self.engine.has_damaged(lo, hi)

@@ -273,7 +273,9 @@ class SimulatedClient(SimulatedIoAdapter):
             put = make_delete(table.name, key, context, sort_key, options)
         else:
             given = CURRENT_VALUES if kind == "replace" and context is None else context
-            flags = READ_FIRST if kind == "replace" else 0
+            # ``update`` makes its put conditional in a last-write-wins table.
+            is_conditional = kind == "merge" and table.lww and self.world.plan.default_calls
+            flags = READ_FIRST if kind == "replace" or is_conditional else 0
             put = make_put(table.name, key, value, given, sort_key, options, flags)
         put.target = target
         level = Durability[durability.upper()] if durability else table.durability

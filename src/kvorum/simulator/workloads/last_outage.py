@@ -11,17 +11,19 @@ from typing import Final
 
 from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.availability.health import RECOVERY_US
+from kvorum.simulator.faults.membership_changes import MEMBERS_MAX, add_member
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Machine
 from kvorum.simulator.simulation import World
 
-CALLS: Final = 60
+CALLS: Final = 90
 JITTER_US_MAX: Final = 2_000  # With more, late deliveries would excuse most errors.
 # When the machine fails and returns, and when the calls end. The outage is long enough for the
 # other nodes to notice it, and the rest for the machine to count as healthy again.
 FAILS_US: Final = SECOND // 4
-RETURNS_US: Final = 3 * SECOND
-ENDS_US: Final = 5 * SECOND
+RETURNS_US: Final = 4 * SECOND
+ENDS_US: Final = 6 * SECOND
+RESTART_US: Final = SECOND // 2
 Undo = Callable[[], None]
 
 
@@ -51,6 +53,23 @@ def _fill_disk(world: World, machine: Machine) -> Undo:
 FAILURES: Final = (_kill, _kill, _pause, _cut_off, _fill_disk)
 
 
+def _restart_others(world: World) -> None:
+    """Kill all but one of the remaining nodes briefly, so that clients also meet refusals."""
+    for process in [one for one in world.running if not one.machine.paused][1:]:
+        process.machine.kill()
+        world.schedule.after(RESTART_US, process.machine.start)
+
+
+def _add_node(world: World) -> None:
+    """Let partitions move. The simulator's checks of regions and machines have ended by now."""
+    if not (world.plan.regions or world.plan.servers) and len(world.all_machines) < MEMBERS_MAX:
+        add_member(world)
+
+
+# What else happens when the machine fails.
+COMPLICATIONS: Final = (lambda world: None, _restart_others, _add_node)
+
+
 def run_last_outage(world: World) -> None:
     plan, schedule = world.plan, world.schedule
     random = schedule.random_for("last outage")
@@ -74,6 +93,7 @@ def run_last_outage(world: World) -> None:
     machines = [one.machine for one in world.running if world.server_of(one.machine.name) == server]
     schedule.note(f"last outage {fail.__name__}: {' '.join(one.name for one in machines)}")
     undos = [fail(world, machine) for machine in machines]
+    random.choice(COMPLICATIONS)(world)
     schedule.run_until(begin + RETURNS_US)
     for undo in undos:
         undo()

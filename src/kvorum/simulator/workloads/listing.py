@@ -3,6 +3,7 @@
 The listings run the client's own code. ``checks/readers/listings.py`` checks what they return.
 """
 
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -42,7 +43,8 @@ class SimulatedListing:
         self._call = Call(
             f"a listing of {table.name} by {client.name}", client, (need,), table.name
         )
-        self._call.own_quorum = r or 0
+        self._call.own_quorum, self._call.is_page = r or 0, True
+        self._asked_at = 0  # When the current round began.
         self._open = 0  # The number of unfinished requests in the current round.
 
     def advance(self) -> None:
@@ -54,7 +56,7 @@ class SimulatedListing:
             batch = walk.next_requests(self._client.session.routes)
         else:
             batch = [] if walk.done else [walk.next_page()]
-        self._open = len(batch)
+        self._open, self._asked_at = len(batch), self._world.schedule.now
         for request in batch:
             self._client.ask(request, partial(self._on_done, batch))
         if not batch:
@@ -79,6 +81,8 @@ class SimulatedListing:
             self._world.count(f"listing {type(error).__name__}")
             self._world.schedule.note(f"{self._client.name} listing: {error}")
             return
+        if not any(request.error for request in batch):
+            self._world.availability.on_end(replace(self._call, began=self._asked_at), None)
         self._world.schedule.after(pause_us, self.advance)
 
     def _read(self, results: list[Any]) -> int:

@@ -7,6 +7,7 @@ handle a trim like the KCL, which starts over only if GetShardIterator reports i
 from typing import Any, Final, NamedTuple
 
 from kvorum.base.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
+from kvorum.dynamodb.operations.streams.records import INDEX_DIGITS
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
@@ -43,7 +44,14 @@ def excuse_trim(world: World) -> bool:
 
 
 def differs_only_by_trim(received: list[Record], expected: list[Record], is_whole: bool) -> bool:
-    """A consumer that starts after a trim lacks the oldest records of an item, but no later one."""
+    """A consumer that starts after a trim lacks the oldest records of an item, but no later one.
+
+    A trim can also renumber the remaining records. Their last digits, the Raft index, stay.
+    """
+    received, expected = (
+        [Record(number[-INDEX_DIGITS:], item) for number, item in each]
+        for each in (received, expected)
+    )
     for item in {record.item for record in received}:
         own, others = ([one for one in each if one.item == item] for each in (received, expected))
         known = [one for one in own if is_whole or one in others]

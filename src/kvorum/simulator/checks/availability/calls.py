@@ -1,6 +1,6 @@
 """Describes a call by what it needs, so that its outcome can be judged."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, cast
 
 from kvorum.client.ops.control_requests import ControlRequest
@@ -24,15 +24,17 @@ class Call:
     request: Request[Any] | None = None
     writes: bool = False
     target: int = 0  # The only member that may serve the call, or 0 for any member.
+    is_page: bool = False  # Whether the call is one round of a listing's requests.
     # What a write looks for first, if that is more than it needs.
     preferred: tuple[Need, ...] = ()
     own_quorum: int = 0  # The ``r`` or ``w`` that the call itself names, if any.
     # The time that the call needs after a trouble, beyond the recovery of the nodes.
     settle_us: int = 0
-    began: int = field(init=False)
+    began: int = -1  # By default, now.
 
     def __post_init__(self) -> None:
-        self.began = self.client.world.schedule.now
+        if self.began < 0:
+            self.began = self.client.world.schedule.now
 
 
 def call_of(text: str, client: SimulatedIoAdapter, table: TablePlan, request: Request[Any]) -> Call:

@@ -26,11 +26,14 @@ class Cause(Enum):
     TOO_FEW_DISKS = "too few nodes have a disk", Exemption.TOO_FEW_DISKS, _UNSERVED
     TOO_FEW_NODES = "too few nodes are healthy", Exemption.FAILED_REQUEST, _UNSERVED
     UNFIT_NODE = "a needed node has a bad disk or clock", Exemption.FAILED_REQUEST, (Overloaded,)
+    # ``checks/replicas/expiry.py`` names the exemption.
+    FUTURE_TIMESTAMP = "a wrong clock has timestamped the key", None, (Overloaded,)
     STARTING = "a needed node has just started", Exemption.STARTING_NODE, (Overloaded,)
     EMPTY_REPLICAS = "no healthy owner has data", Exemption.EMPTY_REPLICAS, (*_UNSERVED, Overloaded)
     INTERRUPTED = "a node has failed during the write", Exemption.WAITING_PUT, (OutcomeUnknown,)
     DEADLINE = "a delayed write has missed its deadline", Exemption.WAITING_PUT, (Overloaded,)
-    ELECTION = "the leader may just have failed", Exemption.FAILED_REQUEST, _UNSERVED
+    PAGE = "a page has waited for a silent node", Exemption.FAILED_REQUEST, (QuorumNotMet,)
+    ELECTION = "the leader may just have changed", Exemption.FAILED_REQUEST, _UNSERVED
     QUEUED = (
         "an earlier write of the key was slow",
         Exemption.QUEUED_WRITE,

@@ -35,21 +35,22 @@ class AvailabilityChecker:
         return call
 
     def on_end(self, call: Call, error: KvorumError | None) -> None:
-        """Judge a call's error, or the time that a call with one request has taken."""
+        """Judge a call's error, and the duration of a single request or page."""
         world = self._world
         self.past.on_end(call, error)
         if call.client.session.closed:
             return  # The workload has ended the call.
         took_ms = (world.schedule.now - call.began) // 1000
         since = world.schedule.now - world.plan.stretched(PROMPT_US)
-        if error is not None:
-            if not self.excuses(call, error):
-                situation = self._diagnosis(call, call.began).situation
-                world.fail(
-                    f"unavailable: {call.text} has failed after {took_ms} ms, and nothing explains "
-                    f"{error!r}; {situation}"
-                )
-        elif call.request is not None and call.began < since and not self.may_wait(call, since):
+        is_timed = call.request is not None or call.is_page
+        if error is not None and not self.excuses(call, error):
+            situation = self._diagnosis(call, call.began).situation
+            world.fail(
+                f"unavailable: {call.text} has failed after {took_ms} ms, and nothing explains "
+                f"{error!r}; {situation}"
+            )
+        elif is_timed and call.began < since and not self.may_wait(call, since):
+            # A trouble at the beginning of a call does not excuse a wait until its timeout.
             situation = self._diagnosis(call, since).situation
             world.fail(f"not prompt: {call.text} has taken {took_ms} ms; {situation}")
 

@@ -8,6 +8,7 @@ from kvorum.base.durations import WITNESS_WAIT
 from kvorum.client.ops.control_requests import GetAfter
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import KvorumError
+from kvorum.model.quorum import Resolution
 from kvorum.model.table_options import MAX_SIBLINGS
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.causes import Cause
@@ -49,6 +50,8 @@ class Diagnosis:
             world.plan.client_timeout, world.plan.config.request_timeout_ms * 1000
         )
         self._is_slow = self._now - call.began >= min(self._timeout_us // 2, SECOND)
+        # Whether the call may have lost a second on a silent node, and has had another since.
+        self._is_second_try = self._now - call.began < 2 * world.plan.stretched(SECOND)
 
     def cause_of(self, error: type[KvorumError]) -> Cause | None:
         """Return the first cause that explains a class of error, and applies to the call."""
@@ -59,10 +62,12 @@ class Diagnosis:
             Cause.FULL_BUFFER: lambda: self._lacks_node_with(Trouble.AT_LIMIT, Trouble.FULL_DISK),
             Cause.TOO_FEW_NODES: lambda: not self.is_served,
             Cause.UNFIT_NODE: lambda: self._lacks_node_with(*UNFIT),
+            Cause.FUTURE_TIMESTAMP: self._may_meet_future_timestamp,
             Cause.STARTING: lambda: not self.is_served and self._has_started(situation.members),
             Cause.EMPTY_REPLICAS: self._has_only_empty_owners,
             Cause.INTERRUPTED: self._is_interrupted,
             Cause.DEADLINE: self._may_miss_deadline,
+            Cause.PAGE: self._may_page_await_silent_node,
             Cause.ELECTION: self._may_await_election,
             Cause.QUEUED: self._is_queued,
             Cause.SEARCH: self._may_search_for_owners,
@@ -153,13 +158,16 @@ class Diagnosis:
         is_known = is_outage and period.began < self.call.began - self._notice_us
         return self._counts(period) and not is_known
 
+    def _has_news(self) -> bool:
+        return any(map(self._is_news, self.situation.troubles(self.situation.members)))
+
     def _is_interrupted(self) -> bool:
         """Return whether a write went to a node that then failed, or lost the nodes it needs."""
         situation, put = self.situation, self.call.request
         if not self.call.writes:
             return False
         if not isinstance(put, Put):
-            return any(map(self._is_news, situation.troubles(situation.members)))
+            return self._has_news()
         carriers = self._past.sent_to[put.put_id]
         if not carriers <= situation.owners:
             carriers = carriers | situation.owners  # The put was forwarded.
@@ -178,18 +186,26 @@ class Diagnosis:
             return False
         return not self.is_served or self._is_interrupted() or self._may_await_election()
 
+    def _may_page_await_silent_node(self) -> bool:
+        """A page goes to another node only after a second, because it may take that long."""
+        if not (self.call.is_page and self._is_slow):
+            return False
+        troubles = self.situation.troubles(self.situation.members)
+        return self._has_news() or (self._is_second_try and any(map(self._counts, troubles)))
+
     def _may_search_for_owners(self) -> bool:
         """A write spends up to a second more on finding its owners before it does without them."""
-        is_in_time = self._now - self.call.began < 2 * self._world.plan.stretched(SECOND)
         return (
             self._is_slow
-            and is_in_time
+            and self._is_second_try
             and not self.situation.is_served(self._counts, needs=self.call.preferred)
         )
 
     def _may_await_election(self) -> bool:
         if not self._is_atomic:
             return False
+        if self.situation.has_new_primary_region:
+            return True
         troubles = filter(self._counts, self.situation.troubles(self.situation.owners))
         # A node that has just started does not vote while another owner is unreachable.
         is_abstaining = self._has_started(self.situation.owners)
@@ -208,6 +224,11 @@ class Diagnosis:
             return False
         health = Health(world, self._past.received_at.get(get.query.context, 0) - self._timeout_us)
         return any(map(self._counts, health.among(world.all_machines, self.call.client.host)))
+
+    def _may_meet_future_timestamp(self) -> bool:
+        put, world = self.call.request, self._world
+        is_lww = isinstance(put, Put) and put.resolution is Resolution.LWW
+        return is_lww and world.exemptions.use(world.expiry.uncorrectable_clocks)
 
     def _may_meet_other_write(self) -> bool:
         put = self.call.request

@@ -17,6 +17,12 @@ class TableLosses(Protocol):
         """Return why a node may deny that a table exists, or None."""
 
 
+class Clocks(Protocol):
+    @property
+    def uncorrectable_clocks(self) -> Exemption | None:
+        """Why a timestamp may be far ahead, or None."""
+
+
 class JudgedWorld(NodeWorld, Protocol):
     """``World`` implements this, and documents the attributes."""
 
@@ -26,6 +32,10 @@ class JudgedWorld(NodeWorld, Protocol):
     @property
     def running(self) -> list[Process]:
         """The processes of all running members."""
+
+    @property
+    def expiry(self) -> Clocks:
+        """What is known about the clocks."""
 
     @property
     def data_loss(self) -> TableLosses:

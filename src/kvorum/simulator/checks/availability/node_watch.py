@@ -9,6 +9,7 @@ from typing import Final
 
 from kvorum.base.thresholds import RAFT_LOG_BYTES
 from kvorum.protocol.health.repair import RepairState
+from kvorum.protocol.node import Node
 from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.runtime.troubles import Trouble
@@ -43,6 +44,13 @@ class NodeWatch:
             or RAFT_LOG_BYTES.name in machine.world.plan.thresholds
         )
 
+    def _owns_new_partition(self, node: Node) -> bool:
+        """A node can own a partition before it has its data, for example in a new region."""
+        return any(
+            node.ring.is_owner(node.me, number) and not node.partitions.get(number).complete
+            for number in self._machine.role_changed_at
+        )
+
     def observe(self) -> None:
         """Compare the machine's state with the recorded one. This runs in every iteration."""
         machine = self._machine
@@ -70,7 +78,7 @@ class NodeWatch:
             )
             if not (node.catch_up.count or node.partitions.initializing or node.partitions.stale):
                 troubles.set(Trouble.NO_DATA, False, now)
-            elif self._may_find_loss():
+            elif self._may_find_loss() or self._owns_new_partition(node):
                 troubles.set(Trouble.NO_DATA, True, now)
         error_us = machine.skew + machine.clock_error
         state = (

@@ -68,6 +68,10 @@ class Situation:
                 for owners in filter(None, (entry.owners, entry.others)):
                     yield Replicas(frozenset(owners), frozenset(entry.fallbacks or ()))
 
+    @property
+    def has_new_primary_region(self) -> bool:
+        return len({primary_region_of(one.members, one.voters) for one in self._topologies}) > 1
+
     @staticmethod
     def ids(nodes: Nodes) -> frozenset[int]:
         return cast("frozenset[int]", nodes)
