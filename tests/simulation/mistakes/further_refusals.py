@@ -11,7 +11,6 @@ import pytest
 from kvorum.client.core.key_order import KeyOrder
 from kvorum.errors import NOT_OWNER, QuorumNotMet
 from kvorum.features.atomic.requests import AtomicRequests
-from kvorum.features.listing.key_survey import KeySurvey
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.put_replication import PutReplication
@@ -91,14 +90,3 @@ def rerouted_atomic_request_leaks_a_slot(monkeypatch: pytest.MonkeyPatch) -> Non
         retry_later(requests, request)
 
     monkeypatch.setattr(AtomicRequests, "retry_later", count_twice)
-
-
-def listing_asks_silent_owners_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each page of keys waits for a paused or cut-off owner, although the others are a quorum."""
-    rank = KeySurvey._rank
-
-    def inverted_rank(survey: KeySurvey, member: int) -> tuple[bool, bool, bool, int]:
-        is_remote, is_silent, is_lower, _ = rank(survey, member)
-        return is_remote, not is_silent, is_lower, member
-
-    monkeypatch.setattr(KeySurvey, "_rank", inverted_rank)

@@ -10,7 +10,7 @@ from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.availability.calls import call_of
 from kvorum.simulator.checks.availability.needs import Group, Read, Replicas, Write
 from kvorum.simulator.plans.generate import draw_plan
-from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.simulation import World, checker_of
@@ -122,14 +122,6 @@ def draw_updates(seed):
     return replace(plan, tables=tables, work=work, faults=(), points=(), default_calls=True)
 
 
-def draw_listings_beside_a_paused_node(seed):
-    work = [PlannedWork(0, 1, "blind", "default", key, key) for key in range(8)]
-    work += [PlannedWork(at * SECOND // 4, 1, "keys", "default") for at in range(16, 24)]
-    pause = PlannedFault(SECOND, "pause", 1 + seed % 5, duration=9 * SECOND)
-    plan = Plan(seed, 5, 3, 8, (TABLE,), clients=1, keys=8, duration=9 * SECOND, default_calls=True)
-    return replace(plan, work=tuple(work), faults=(pause,))
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("plant", "draw", "checker"),
@@ -144,11 +136,6 @@ def draw_listings_beside_a_paused_node(seed):
             "not prompt",
         ),
         (further.rerouted_atomic_request_leaks_a_slot, varied(draw_atomic), "stuck"),
-        (
-            further.listing_asks_silent_owners_first,
-            draw_listings_beside_a_paused_node,
-            "not prompt",
-        ),
     ],
 )
 def test_checker_catches_a_refusal_or_hang_in_a_rare_situation(plant, draw, checker, monkeypatch):

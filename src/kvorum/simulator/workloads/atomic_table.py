@@ -325,6 +325,12 @@ class AtomicWorkload:
         """Return whether a write is acknowledged, but is so far only an entry of the Raft log."""
         return put_id in self.acknowledged_early and put_id not in self._first_applied
 
+    def awaits_delete(self, key: bytes) -> bool:
+        """Like ``awaits_application``, for any delete of a key."""
+        history = self._histories[self.name_of(key).removeprefix(f"{TABLE}/")]
+        deletes = [one.put_id for one in history if one.kind == PUT and one.value is None]
+        return any(put_id and self.awaits_application(put_id) for put_id in deletes)
+
     def states_since(self, key: bytes, first_index: int) -> list[Held]:
         """Return the states of a key that owners have applied, from a log index on."""
         return [

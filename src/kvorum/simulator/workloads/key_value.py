@@ -128,7 +128,7 @@ class SimulatedClient(SimulatedIoAdapter):
     def send(self, channel: int, frame: bytes) -> None:
         if frame[LENGTH_BYTES] == PUT and channel in self.channels:
             put_id = PutRequest(frame[LENGTH_BYTES:]).put_id
-            self.world.availability.past.sent_to[put_id].add(self.channels[channel].attempt.target)
+            self.world.availability.past.on_sent(put_id, self.channels[channel].attempt.target)
         super().send(channel, frame)
 
     # Operations.

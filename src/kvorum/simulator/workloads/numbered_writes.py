@@ -104,7 +104,9 @@ class _Operation:
 
     async def run(self) -> None:
         table, n = self._work.table, self._world.plan.n
-        needs = (Majority.OF_OWNERS, Read(n // 2 + 1), Write(n // 2 + 1, sloppy=False))
+        planned = [one for one in self._world.plan.tables if one.name == table]
+        r, w = (planned[0].r, planned[0].w) if planned else (n // 2 + 1, n // 2 + 1)
+        needs = (Majority.OF_OWNERS, Read(r), Write(w, sloppy=False))
         call = Call(str(self._work), self._client, needs, table, writes=True)
         try:
             if table in ITEM_TABLES:

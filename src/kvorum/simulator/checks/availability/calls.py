@@ -1,6 +1,6 @@
 """Describes a call by what it needs, so that its outcome can be judged."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, cast
 
 from kvorum.client.ops.control_requests import ControlRequest
@@ -25,6 +25,7 @@ class Call:
     writes: bool = False
     target: int = 0  # The only member that may serve the call, or 0 for any member.
     is_page: bool = False  # Whether the call is one round of a listing's requests.
+    sent_to: set[int] = field(default_factory=set)  # The members to which a put has been sent.
     # What a write looks for first, if that is more than it needs.
     preferred: tuple[Need, ...] = ()
     own_quorum: int = 0  # The ``r`` or ``w`` that the call itself names, if any.

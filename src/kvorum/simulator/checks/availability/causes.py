@@ -29,6 +29,7 @@ class Cause(Enum):
     # ``checks/replicas/expiry.py`` names the exemption.
     FUTURE_TIMESTAMP = "a wrong clock has timestamped the key", None, (Overloaded,)
     STARTING = "a needed node has just started", Exemption.STARTING_NODE, (Overloaded,)
+    STARTING_ALONE = "an owner has started without peers", Exemption.STARTING_NODE, _UNSERVED
     EMPTY_REPLICAS = "no healthy owner has data", Exemption.EMPTY_REPLICAS, (*_UNSERVED, Overloaded)
     INTERRUPTED = "a node has failed during the write", Exemption.WAITING_PUT, (OutcomeUnknown,)
     DEADLINE = "a delayed write has missed its deadline", Exemption.WAITING_PUT, (Overloaded,)
@@ -57,7 +58,7 @@ class Cause(Enum):
         (OutcomeUnknown, Overloaded),
     )
     MANY_SIBLINGS = "the limit of siblings is reached", Exemption.OVERLOAD, (TooManySiblings,)
-    RATE_LIMIT = "the table has a rate limit", Exemption.OVERLOAD, (Throttled,)
+    RATE_LIMIT = "the table has a rate limit", Exemption.OVERLOAD, (Throttled, OutcomeUnknown)
 
     DROPPING = (
         "the drop has not reached all nodes",

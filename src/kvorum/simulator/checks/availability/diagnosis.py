@@ -64,6 +64,7 @@ class Diagnosis:
             Cause.UNFIT_NODE: lambda: self._lacks_node_with(*UNFIT),
             Cause.FUTURE_TIMESTAMP: self._may_meet_future_timestamp,
             Cause.STARTING: lambda: not self.is_served and self._has_started(situation.members),
+            Cause.STARTING_ALONE: self._has_owner_started_alone,
             Cause.EMPTY_REPLICAS: self._has_only_empty_owners,
             Cause.INTERRUPTED: self._is_interrupted,
             Cause.DEADLINE: self._may_miss_deadline,
@@ -168,9 +169,9 @@ class Diagnosis:
             return False
         if not isinstance(put, Put):
             return self._has_news()
-        carriers = self._past.sent_to[put.put_id]
+        carriers = self.call.sent_to
         if not carriers <= situation.owners:
-            carriers = carriers | situation.owners  # The put was forwarded.
+            carriers = carriers | situation.owners | situation.fallbacks  # It was forwarded.
         if not all(situation.is_served(self._counts, [one]) for one in carriers):
             carriers = carriers | situation.owners | situation.fallbacks
         troubles = filter(self._is_news, situation.troubles(carriers))
@@ -217,6 +218,16 @@ class Diagnosis:
         since = self.call.began - WITNESS_WAIT.us - RECOVERY_US
         return any(machines[member].started_at > since for member in members & machines.keys())
 
+    def _has_owner_started_alone(self) -> bool:
+        """Such a node waits for a peer's clock, and the others cannot reach it."""
+        alone = [
+            set(nodes) for nodes in self.situation.health.groups(self._counts) if len(nodes) == 1
+        ]
+        return len(self._world.machines) > 1 and any(
+            self._has_started(node) and self.situation.is_served(self._counts, node)
+            for node in alone
+        )
+
     def _may_await_unreachable_write(self) -> bool:
         """Any node may have the only replica of a write in the context of ``get(after=...)``."""
         get, world = self.call.request, self._world
@@ -252,7 +263,7 @@ class Diagnosis:
 
     def _is_region_declared_lost(self) -> bool:
         machines = self._world.all_machines
-        return any(
+        return self.situation.has_new_loss_of_region or any(
             machines[one].is_declared_lost for one in self.situation.members if one in machines
         )
 
@@ -324,10 +335,7 @@ class Diagnosis:
         if not isinstance(put, Put):
             return False
         writes = self._past.writes[record_of(put)]
-        attempts = [
-            self._past.sent_to[one.request.put_id] for one in writes if isinstance(one.request, Put)
-        ]
-        return sum(map(len, attempts)) > MAX_SIBLINGS
+        return sum(len(write.sent_to) for write in writes) > MAX_SIBLINGS
 
     def _may_have_lost_table(self) -> bool:
         world, table = self._world, self.call.table

@@ -45,10 +45,11 @@ class NodeWatch:
         )
 
     def _owns_new_partition(self, node: Node) -> bool:
-        """A node can own a partition before it has its data, for example in a new region."""
-        return any(
-            node.ring.is_owner(node.me, number) and not node.partitions.get(number).complete
-            for number in self._machine.role_changed_at
+        """A node can own a partition before it has its data, in a new cluster or region."""
+        machine, plan = self._machine, self._machine.world.plan
+        return bool(plan.started_by_hand or plan.regions or machine.role_changed_at) and any(
+            node.ring.is_owner(node.me, number) and not partition.complete
+            for number, partition in node.partitions.awaiting.items()
         )
 
     def observe(self) -> None:

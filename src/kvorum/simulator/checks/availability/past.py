@@ -27,8 +27,6 @@ class Past:
         # For each call with one request: until when it may occupy a node, or delay later writes.
         self.busy_until: dict[Call, int] = {}
         self.writes: defaultdict[Record, list[Call]] = defaultdict(list)
-        # By put id: the members to which the client has sent the put.
-        self.sent_to: defaultdict[bytes, set[int]] = defaultdict(set)
         # By client host, table and partition key: the coordinators of writes to fallback nodes.
         self.hinted_by: defaultdict[tuple[int, str, bytes], set[int]] = defaultdict(set)
         self.received_at: dict[bytes, int] = {}  # When a client first received each context.
@@ -42,6 +40,13 @@ class Past:
         self.busy_until[call] = ONGOING
         if isinstance(call.request, Put):
             self.writes[record_of(call.request)].append(call)
+
+    def on_sent(self, put_id: bytes, member: int) -> None:
+        """Record that a client has sent an attempt of a put to a member."""
+        for call in reversed(self.busy_until):
+            if call.request is not None and call.request.put_id == put_id:
+                call.sent_to.add(member)
+                return
 
     def on_end(self, call: Call, error: KvorumError | None) -> None:
         request, world = call.request, self._world

@@ -37,6 +37,9 @@ class Situation:
         given = [world.member_at(connection.address) for connection in routes.given]
         regions = [world.all_machines[one].region for one in given if one in world.all_machines]
         self.region = routes.region if routes.region is not None else next(iter(regions), "")
+        for member in call.sent_to & routes.remote_members.keys():
+            # The client has turned to another region, because its own nodes were slow.
+            self.region = world.all_machines[member].region
         # The members to which the client may send the call.
         if call.target:
             members = routes.topology.members if routes.topology else ()
@@ -71,6 +74,10 @@ class Situation:
     @property
     def has_new_primary_region(self) -> bool:
         return len({primary_region_of(one.members, one.voters) for one in self._topologies}) > 1
+
+    @property
+    def has_new_loss_of_region(self) -> bool:
+        return len({tuple(one.removals) for one in self._topologies}) > 1
 
     @staticmethod
     def ids(nodes: Nodes) -> frozenset[int]:

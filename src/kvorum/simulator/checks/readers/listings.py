@@ -121,7 +121,9 @@ class ListingChecker:
         for key, write in latest.items():
             states = atomic.states_since(key, write.index)
             if key not in self.listed:
-                is_current = None in states or not self._is_omitted(key)
+                is_current = (
+                    None in states or not self._is_omitted(key) or atomic.awaits_delete(key)
+                )
             elif found := self.listed[key]:
                 put_id = found.put_ids[0]
                 is_current = (put_id, found.data[0]) in states or atomic.awaits_application(put_id)
