@@ -478,7 +478,11 @@ class History(OutcomeObserver):
         """Return the row that a write replaces. An unreadable row is lost, like a corrupt one."""
         old = process.stored(key)
         is_struck = process.machine.has_damaged(key, key + b"\0")
-        if old and is_struck and key in process.store.buffer.quarantined():
+        if (
+            old
+            and is_struck
+            and (key in process.store.buffer.quarantined() or process.cannot_read(key))
+        ):
             if key.startswith(SPACE_RECORDS):
                 probe("checker.unreadable_record_replaced")
             process.machine.note_lost_record(key)

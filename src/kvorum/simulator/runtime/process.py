@@ -229,6 +229,15 @@ class Process:
                 size += sum(len(entry) + ENTRY_OVERHEAD_BYTES for entry, _ in log.unapplied)
         return size
 
+    def cannot_read(self, key: bytes) -> bool:
+        """Return whether a key's row is in an unreadable part of the engine, and nowhere else."""
+        engine = self.machine.engine
+        return (
+            isinstance(engine, SimulatedEngine)
+            and self.machine.place_of(key) in engine.unreadable_rows
+            and not self.store.buffer.overrides(key)
+        )
+
     def may_misread(self, key: bytes) -> bool:
         """Return whether a damaged engine may have misled this iteration about a key."""
         buffer = self.store.buffer

@@ -170,12 +170,12 @@ class Diagnosis:
         if not isinstance(put, Put):
             return self._has_news()
         carriers = self.call.sent_to
-        if not carriers <= situation.owners:
+        if put.is_checked_by_timestamp or not carriers <= situation.owners:
             carriers = carriers | situation.owners | situation.fallbacks  # It was forwarded.
         if not all(situation.is_served(self._counts, [one]) for one in carriers):
             carriers = carriers | situation.owners | situation.fallbacks
         troubles = filter(self._is_news, situation.troubles(carriers))
-        if put.repeatable and self._own_writes() == [self.call]:
+        if put.repeatable and not put.is_checked_by_timestamp and self._own_writes() == [self.call]:
             # Such a put moves to another node as soon as it can.
             return any(one.changed_at >= self._now - self._notice_us for one in troubles)
         return any(True for _ in troubles)

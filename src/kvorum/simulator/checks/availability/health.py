@@ -15,7 +15,15 @@ from kvorum.simulator.runtime.troubles import Period, Trouble, TroubleLog
 RECOVERY_US: Final = SECOND
 # The time for the end of any other trouble to take effect.
 BRIEF_RECOVERY_US: Final = SECOND // 10
-OUTAGES: Final = (Trouble.DOWN, Trouble.CUT, Trouble.RESET, Trouble.WRONG_CLOCK, Trouble.FULL_DISK)
+# The troubles that need the full recovery. A node with a bad disk aborts its connections.
+OUTAGES: Final = (
+    Trouble.DOWN,
+    Trouble.CUT,
+    Trouble.RESET,
+    Trouble.WRONG_CLOCK,
+    Trouble.BAD_DISK,
+    Trouble.FULL_DISK,
+)
 DELAYS: Final = (Trouble.LATE_DELIVERY, Trouble.LATE_SYNC, Trouble.GLITCH)
 
 
