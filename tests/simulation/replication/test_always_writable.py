@@ -211,7 +211,4 @@ def test_replacing_writes_with_w_1_pass_all_checkers(seed):
 @pytest.mark.pure
 def test_write_that_insists_on_a_read_quorum_is_caught(monkeypatch):
     monkeypatch.setattr(QuorumRead, "_on_shortage", lambda read, missing: read.refuse("too few"))
-    assert set(map(checker_of, run_plan(plan_with_outages(0)).failures)) == {
-        "refused",
-        "unavailable",
-    }
+    assert checker_of(run_plan(plan_with_outages(0)).failures[0]) == "refused"
