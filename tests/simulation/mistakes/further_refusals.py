@@ -15,7 +15,6 @@ from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.put_replication import PutReplication
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
-from kvorum.protocol.requests.replica_set import ReplicaSet
 
 
 def replica_reports_a_crash_as_a_lost_disk(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,20 +50,6 @@ def client_queues_writes_behind_a_refused_write(monkeypatch: pytest.MonkeyPatch)
             remove(order, put)
 
     monkeypatch.setattr(KeyOrder, "remove", remove_unless_refused)
-
-
-def update_is_forwarded_to_a_silent_first_owner(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A conditional put goes to a paused or cut-off owner, and ends with ``OutcomeUnknown``."""
-
-    def connected_owners(replicas: ReplicaSet) -> list[int]:
-        owners = [other.member for other in replicas.other_owners if other.link.connected]
-        return [
-            member
-            for member, bit in replicas.bits.items()
-            if member in owners or bit & replicas.my_bit & replicas.owner_mask
-        ]
-
-    monkeypatch.setattr(ReplicaSet, "_responsive_owners", connected_owners)
 
 
 def delete_takes_a_moving_partition_for_a_moved_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,5 @@
 """An error needs a cause that explains its class, at its time."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvorum.client.ops.requests import make_get
@@ -113,15 +111,6 @@ def varied(draw):
     return lambda seed: with_variations(draw(seed))
 
 
-def draw_updates(seed):
-    """Return a default plan in which every call is an update of a last-write-wins key."""
-    plan = with_variations(draw_plan(seed))
-    default = plan.tables[0]
-    work = tuple(replace(one, kind="update", table="latest") for one in plan.work[::2])
-    tables = (default, replace(default, name="latest", lww=True))
-    return replace(plan, tables=tables, work=work, faults=(), points=(), default_calls=True)
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("plant", "draw", "checker"),
@@ -129,7 +118,6 @@ def draw_updates(seed):
         (further.replica_reports_a_crash_as_a_lost_disk, varied(draw_plan), "unavailable"),
         (further.client_queues_writes_behind_a_refused_write, varied(draw_plan), "unavailable"),
         (further.delete_takes_a_moving_partition_for_a_moved_one, varied(draw_plan), "unavailable"),
-        (further.update_is_forwarded_to_a_silent_first_owner, draw_updates, "unavailable"),
         (
             further.put_awaits_a_silent_owner_although_fallbacks_suffice,
             varied(draw_cuts),

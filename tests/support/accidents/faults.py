@@ -57,7 +57,7 @@ class Faults:
             )
             machine.faults = _StalledAntiEntropy(machine, lambda: bool(self.stalled))
         self._new_disks = set()
-        # A node keeps the summary of its records, as after any restart other than an upgrade.
+        # With this, a node on an engine without checksums keeps the summary of its records.
         self._world.plan.faults = tuple(PlannedFault(0, "hidden_rows", one) for one in range(1, 9))
 
     @property

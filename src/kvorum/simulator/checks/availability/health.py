@@ -35,9 +35,11 @@ def is_long(delay: Period) -> bool:
 class Health:
     """The troubles of a cluster between the time ``since`` and now."""
 
-    def __init__(self, world: JudgedWorld, since: int) -> None:
+    def __init__(self, world: JudgedWorld, since: int, pause_us: int = 0) -> None:
+        """``pause_us`` prolongs the recovery from every trouble but the cluster's first start."""
         self._world = world
         self._since = since
+        self._pause_us = pause_us
         self._recovery_us = world.plan.stretched(RECOVERY_US)
         self._of_links: dict[tuple[int, int], list[Period]] = {}
         self._of_nodes = {
@@ -51,7 +53,8 @@ class Health:
         if period.began == 0:
             return 0  # Requests wait for the nodes of a new cluster.
         looks_down = period.trouble in DELAYS and is_long(period)
-        return self._recovery_us if looks_down or period.trouble in OUTAGES else BRIEF_RECOVERY_US
+        is_outage = looks_down or period.trouble in OUTAGES
+        return self._pause_us + (self._recovery_us if is_outage else BRIEF_RECOVERY_US)
 
     def of_node(self, member: int) -> list[Period]:
         """A member that has joined but has never started has been down all the time."""

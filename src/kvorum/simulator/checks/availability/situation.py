@@ -32,7 +32,7 @@ class Situation:
         self.health = Health(world, since)
         # While another region serves a client, it connects to its own only after a pause.
         pause_us = BACKOFF_MAX_US if world.plan.regions else 0
-        self._contact_health = Health(world, since - pause_us)
+        self._contact_health = Health(world, since, pause_us)
         routes = call.client.session.routes
         given = [world.member_at(connection.address) for connection in routes.given]
         regions = [world.all_machines[one].region for one in given if one in world.all_machines]
@@ -66,10 +66,13 @@ class Situation:
                 continue
             primary = primary_region_of(topology.members, topology.voters)
             is_local = need is not Majority.OF_OWNERS and self.region in topology.regions
-            entries = entries_of(topology, self.region if is_local else primary)
-            for entry in [entries[partition] for partition in self.partitions]:
-                for owners in filter(None, (entry.owners, entry.others)):
-                    yield Replicas(frozenset(owners), frozenset(entry.fallbacks or ()))
+            regions, change = [self.region if is_local else primary], topology.home_change
+            if need is Majority.OF_OWNERS and change and change.joint and change.next is not None:
+                regions.append(change.next)  # The last step of a promotion needs both regions.
+            for entries in [entries_of(topology, region) for region in regions]:
+                for entry in [entries[partition] for partition in self.partitions]:
+                    for owners in filter(None, (entry.owners, entry.others)):
+                        yield Replicas(frozenset(owners), frozenset(entry.fallbacks or ()))
 
     @property
     def has_new_primary_region(self) -> bool:
