@@ -3,6 +3,7 @@
 from typing import Final
 
 from kvorum.errors import KvorumError, NoNodeReachable, OutcomeUnknown, QuorumNotMet
+from kvorum.protocol.requests.validation import WAS_FORWARDED
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.causes import Cause
 from kvorum.simulator.checks.availability.diagnosis import Diagnosis
@@ -43,6 +44,10 @@ class AvailabilityChecker:
         took_ms = (world.schedule.now - call.began) // 1000
         since = world.schedule.now - world.plan.stretched(PROMPT_US)
         is_timed = call.request is not None or call.is_page
+        if isinstance(error, OutcomeUnknown) and WAS_FORWARDED in str(error):
+            # The put cannot move, and its node has lost the response. The client resends it until
+            # its timeout, so the cause may lie anywhere in the call.
+            since = call.began
         if error is not None and not self.excuses(call, error):
             situation = self._diagnosis(call, call.began).situation
             world.fail(
