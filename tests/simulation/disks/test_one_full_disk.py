@@ -73,3 +73,28 @@ def test_forwarded_put_passes_over_an_owner_that_cannot_write() -> None:
         for key in keys:
             table.put(key, b"ann")
         assert {found.value for found in table.get_many(keys)} == {b"ann"}
+
+
+def errors_of_forwarded_puts(failed: str, dead: str, sloppy: bool) -> set[type[Exception]]:
+    """Return the errors of puts through f, for the keys that a, b and c own."""
+    with Cluster(6) as cluster:
+        cluster.client().create_table("t", sloppy=sloppy)
+        table = kvorum.connect(cluster.address("f"), only_given=True).table("t")
+        stored = {key: table.put(key, b"ann", w=3) for key in KEYS}
+        keys = [key for key in KEYS if {ack.member for ack in stored[key].acks} == {1, 2, 3}]
+        for name in failed:
+            cluster._machine(name).disk.fail_append = True
+        for name in dead:
+            cluster.kill(name)
+        cluster.sleep(8)
+        errors = set()
+        for key in keys:
+            with pytest.raises(kvorum.KvorumError) as raised:
+                table.put(key, b"bob")
+            errors.add(raised.type)
+        return errors
+
+
+@pytest.mark.parametrize(("failed", "dead", "sloppy"), [("abcdef", "", True), ("ab", "c", False)])
+def test_forwarded_put_is_overloaded_if_no_owner_can_write(failed, dead, sloppy) -> None:
+    assert errors_of_forwarded_puts(failed, dead, sloppy) == {kvorum.Overloaded}
