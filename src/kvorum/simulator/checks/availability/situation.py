@@ -30,9 +30,6 @@ class Situation:
         self._call = call
         self._topologies = topologies
         self.health = Health(world, since)
-        # While another region serves a client, it connects to its own only after a pause.
-        pause_us = BACKOFF_MAX_US if world.plan.regions else 0
-        self._contact_health = Health(world, since, pause_us)
         routes = call.client.session.routes
         given = [world.member_at(connection.address) for connection in routes.given]
         regions = [world.all_machines[one].region for one in given if one in world.all_machines]
@@ -49,6 +46,11 @@ class Situation:
             self.contacts = given
         else:
             self.contacts = [one.id for one in routes.topology.members if one.region == self.region]
+        # While a client has a connection to another region or to a node that has become silent, it
+        # connects to the others only after a pause.
+        has_silent = any(one.ended == ONGOING for one in self.troubles(self.contacts))
+        pause_us = BACKOFF_MAX_US if world.plan.regions or has_silent else 0
+        self._contact_health = Health(world, since, pause_us)
 
     @cached_property
     def partitions(self) -> Collection[int]:
