@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from kvorum.base.config import NodeConfig
-from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
+from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET, TOO_MANY_IN_FLIGHT
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.environment import begin_request
 from kvorum.protocol.replicas.partition_state import Partition, ReplicaState
@@ -388,9 +388,9 @@ def test_forwarded_put_that_was_refused_can_be_retried_with_the_same_id() -> Non
     for counter in (1, 2):
         harness.put(counter=counter, durability=0, client_id=b"client 2")
     for payload in port.take():
-        refused = refused_frame(request_number(payload), OVERLOADED, "too many")
+        refused = refused_frame(request_number(payload), OVERLOADED, TOO_MANY_IN_FLIGHT)
         harness.node.forwarder.on_response(refused[LENGTH_BYTES:])
-        assert harness.client.outcome() == Refusal(OVERLOADED, "too many")
+        assert harness.client.outcome() == Refusal(OVERLOADED, TOO_MANY_IN_FLIGHT)
     assert harness.node.requests.put_ids.count == 0
     harness.node.partitions.open(partition)
     for counter in (1, 2):
