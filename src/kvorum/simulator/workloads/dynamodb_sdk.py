@@ -63,7 +63,8 @@ class Sdk(CoroutineClient):
         is_uncertain = False
         for attempt in range(1, ATTEMPTS + 1):
             write = self._note_write(operation, request)
-            error, document = await self._attempt(DynamoQuery(0, operation, body, call_id, attempt))
+            query = DynamoQuery(0, operation, body, call_id, attempt)
+            error, document = await self._attempt(query, write.items if write else [])
             if write is not None:
                 write.ended = self.now()
                 write.is_certain = error not in UNCERTAIN and not document.get("UnprocessedItems")
@@ -93,7 +94,7 @@ class Sdk(CoroutineClient):
         """Repeat a call that is safe to repeat for as long as its errors are temporary."""
         return await until_done(lambda: self.call(operation, **request))
 
-    async def _attempt(self, query: DynamoQuery) -> tuple[str, Any]:
+    async def _attempt(self, query: DynamoQuery, items: list[str]) -> tuple[str, Any]:
         """Return the name of the error, which is empty on success, and the response."""
         target = self._random.choice(self.members or list(self._world.machines))
         request = ControlRequest(query, DynamoAnswer, target=target)
@@ -104,6 +105,9 @@ class Sdk(CoroutineClient):
         # A node refuses writes for a while after a pause, or after a jump of its clock.
         text, needs = f"{query.operation} on member {target}", (Majority.OF_OWNERS,)
         call = Call(text, self._io, needs, writes=True, target=target, settle_us=FREEZE_BACKLOG.us)
+        call.items = items
+        for item in items:
+            self._world.availability.past.item_writes[item].append(call)
         if query.operation == "TransactWriteItems":
             call.settle_us += TRANSACTION_TIMEOUT_US.value  # It waits for its earlier attempts.
         try:

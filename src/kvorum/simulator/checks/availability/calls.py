@@ -26,6 +26,7 @@ class Call:
     target: int = 0  # The only member that may serve the call, or 0 for any member.
     is_page: bool = False  # Whether the call is one round of a listing's requests.
     sent_to: set[int] = field(default_factory=set)  # The members to which a put has been sent.
+    items: list[str] = field(default_factory=list)  # The DynamoDB items that it writes or locks.
     # What a write looks for first, if that is more than it needs.
     preferred: tuple[Need, ...] = ()
     own_quorum: int = 0  # The ``r`` or ``w`` that the call itself names, if any.

@@ -58,6 +58,7 @@ class Cause(Enum):
         (OutcomeUnknown, Overloaded),
     )
     MANY_SIBLINGS = "the limit of siblings is reached", Exemption.OVERLOAD, (TooManySiblings,)
+    CONTENDED_ITEM = "the item's queue is too long", Exemption.OVERLOAD, (Overloaded,)
     RATE_LIMIT = "the table has a rate limit", Exemption.OVERLOAD, (Throttled, OutcomeUnknown)
 
     DROPPING = (

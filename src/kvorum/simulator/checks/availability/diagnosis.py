@@ -22,6 +22,7 @@ from kvorum.simulator.runtime.troubles import ONGOING, Period, Trouble
 
 # A client or a node may send a request to a node for this long after that node has become silent.
 NOTICE_US: Final = 2 * SECOND
+REMOTE_READ_US: Final = SECOND // 2  # How long a node waits for another region to stand in.
 # The troubles that leave reads alone. A node that cannot write at all may be unable to enter a
 # round of tombstone removal that has just begun, and cannot serve that partition until it has.
 OF_WRITES: Final = (Trouble.FULL_DISK, Trouble.LATE_SYNC)
@@ -50,8 +51,6 @@ class Diagnosis:
             world.plan.client_timeout, world.plan.config.request_timeout_ms * 1000
         )
         self._is_slow = self._now - call.began >= min(self._timeout_us // 2, SECOND)
-        # Whether the call may have lost a second on a silent node, and has had another since.
-        self._is_second_try = self._now - call.began < 2 * world.plan.stretched(SECOND)
 
     def cause_of(self, error: type[KvorumError]) -> Cause | None:
         """Return the first cause that explains a class of error, and applies to the call."""
@@ -79,6 +78,7 @@ class Diagnosis:
             Cause.FULL_HINTS: self._lacks_room_for_hint,
             Cause.MANY_REQUESTS: self._has_many_requests,
             Cause.MANY_SIBLINGS: self._has_many_siblings,
+            Cause.CONTENDED_ITEM: self._has_waited_for_item,
             Cause.RATE_LIMIT: lambda: table in self._past.rate_limited,
             Cause.DROPPING: self._overlaps_drop,
             Cause.CONDITION: self._may_meet_other_write,
@@ -192,15 +192,19 @@ class Diagnosis:
         if not (self.call.is_page and self._is_slow):
             return False
         troubles = self.situation.troubles(self.situation.members)
-        return self._has_news() or (self._is_second_try and any(map(self._counts, troubles)))
+        is_second_try = self._now - self.call.began < 2 * self._world.plan.stretched(SECOND)
+        return self._has_news() or (is_second_try and any(map(self._counts, troubles)))
 
     def _may_search_for_owners(self) -> bool:
         """A write spends up to a second more on finding its owners before it does without them."""
-        return (
-            self._is_slow
-            and self._is_second_try
-            and not self.situation.is_served(self._counts, needs=self.call.preferred)
+        call, plan, is_served = self.call, self._world.plan, self.situation.is_served
+        allowed_us = 2 * SECOND + REMOTE_READ_US * len(call.sent_to) * bool(plan.regions)
+        if not self._is_slow or self._now - call.began >= plan.stretched(allowed_us):
+            return False
+        has_detoured = len(call.sent_to) > 1 and not all(
+            is_served(self._counts, [one]) for one in call.sent_to
         )
+        return has_detoured or not is_served(self._counts, needs=call.preferred)
 
     def _may_await_election(self) -> bool:
         if not self._is_atomic:
@@ -336,6 +340,15 @@ class Diagnosis:
             return False
         writes = self._past.writes[record_of(put)]
         return sum(len(write.sent_to) for write in writes) > MAX_SIBLINGS
+
+    def _has_waited_for_item(self) -> bool:
+        """A DynamoDB write waits for other writes of its item for half of the nodes' timeout."""
+        call, timeout_us = self.call, self._world.plan.config.request_timeout_ms * 1000
+        return self._now - call.began >= timeout_us // 2 and any(
+            other is not call and other.began >= call.began - timeout_us
+            for item in call.items
+            for other in self._past.item_writes[item]
+        )
 
     def _may_have_lost_table(self) -> bool:
         world, table = self._world, self.call.table

@@ -27,6 +27,7 @@ class Past:
         # For each call with one request: until when it may occupy a node, or delay later writes.
         self.busy_until: dict[Call, int] = {}
         self.writes: defaultdict[Record, list[Call]] = defaultdict(list)
+        self.item_writes: defaultdict[str, list[Call]] = defaultdict(list)  # By DynamoDB item.
         # By client host, table and partition key: the coordinators of writes to fallback nodes.
         self.hinted_by: defaultdict[tuple[int, str, bytes], set[int]] = defaultdict(set)
         self.received_at: dict[bytes, int] = {}  # When a client first received each context.
