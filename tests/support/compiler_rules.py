@@ -84,8 +84,7 @@ class Program:
 
     def _allows_subclasses(self, name: str) -> bool:
         decorators = " ".join(map(ast.unparse, self._classes[name].decorator_list))
-        # mypyc does not restrict the subclasses of exceptions.
-        return "allow_interpreted_subclasses=True" in decorators or self._is_exception(name)
+        return "allow_interpreted_subclasses=True" in decorators
 
     def _is_exception(self, name: str) -> bool:
         return any(

@@ -51,6 +51,11 @@ def test_forbidden_subclass_is_detected(subclass):
     assert planted(allowing, subclass).forbidden_subclasses() == []
 
 
+def test_forbidden_subclass_of_an_exception_is_detected():
+    program = planted("class A(Exception): ...", "from fast import A\nclass B(A): ...")
+    assert program.forbidden_subclasses() == ["slow.B(fast.A)"]
+
+
 @pytest.mark.parametrize(
     ("compiled", "interpreted"),
     [

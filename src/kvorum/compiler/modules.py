@@ -9,10 +9,11 @@ from kvorum.base.libraries import checksum
 MYPY_VERSION: Final = "2.4.1"
 
 # The modules on the path of a put or a get, by directory. They do nearly all the work of nodes and
-# clients, and every further module makes compilation take longer. Three rules apply, of which
-# tests/tidy/test_compiler_rules.py checks the first two:
+# clients, and every further module makes compilation take longer. Four rules apply, of which
+# tests/tidy/test_compiler_rules.py checks the first three:
 # - An interpreted class may inherit from a compiled class only if that is marked with
 #   ``allow_interpreted_subclasses``. Otherwise, creating or passing an instance raises a TypeError.
+#   This includes exceptions, which can be created but then fail the type checks of compiled code.
 # - These modules must not define types that msgspec encodes or decodes, apart from enumerations,
 #   because compiled classes lose their class keywords and the details of their annotations.
 # - An exception class must have no methods or properties, because calling one crashes the process.
