@@ -185,7 +185,12 @@ class Diagnosis:
         is_delayed = self._now - self.call.began >= RETRY_ATTEMPT_TIMEOUT_US
         if not (self.call.writes and (is_delayed or len(self._own_writes()) > 1)):
             return False
-        return not self.is_served or self._is_interrupted() or self._may_await_election()
+        return (
+            not self.is_served
+            or self._is_interrupted()
+            or self._may_await_election()
+            or self._has_too_short_timeout()
+        )
 
     def _may_page_await_silent_node(self) -> bool:
         """A page goes to another node only after a second, because it may take that long."""
