@@ -143,5 +143,5 @@ def break_nodes(monkeypatch: pytest.MonkeyPatch, folder: Path, *names: str) -> N
 
 def begin() -> None:
     """Apply the defects. The generated ``sitecustomize`` module calls this when a node starts."""
-    for name in os.environ[NAMES].split():
+    for name in os.environ.get(NAMES, "").split():  # Clients start without the variable.
         BREAKS[name]()
