@@ -3,7 +3,7 @@
 from typing import Final
 
 from kvorum.errors import KvorumError, NoNodeReachable, OutcomeUnknown, QuorumNotMet
-from kvorum.protocol.requests.validation import WAS_FORWARDED
+from kvorum.protocol.requests.validation import TOO_LATE, WAS_FORWARDED
 from kvorum.simulator.checks.availability.calls import Call
 from kvorum.simulator.checks.availability.causes import Cause
 from kvorum.simulator.checks.availability.diagnosis import Diagnosis
@@ -14,6 +14,8 @@ from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import Machine
 
 PROMPT_US: Final = SECOND  # The time that the manual allows a call on a healthy cluster.
+# The responses to a resent put whose outcome its node has lost, or no longer remembers.
+UNDECIDED: Final = (WAS_FORWARDED, TOO_LATE)
 
 
 class AvailabilityChecker:
@@ -44,9 +46,8 @@ class AvailabilityChecker:
         took_ms = (world.schedule.now - call.began) // 1000
         since = world.schedule.now - world.plan.stretched(PROMPT_US)
         is_timed = call.request is not None or call.is_page
-        if isinstance(error, OutcomeUnknown) and WAS_FORWARDED in str(error):
-            # The put cannot move, and its node has lost the response. The client resends it until
-            # its timeout, so the cause may lie anywhere in the call.
+        if isinstance(error, OutcomeUnknown) and any(text in str(error) for text in UNDECIDED):
+            # The client resends such a put until its timeout, so the cause may lie anywhere in it.
             since = call.began
         if error is not None and not self.excuses(call, error):
             situation = self._diagnosis(call, call.began).situation
