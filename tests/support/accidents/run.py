@@ -282,7 +282,8 @@ class Run:
         incomplete = faults.forgetful.union(faults.stalled, *faults.touched.values())
         group = Group(frozenset(self.world.all_machines) - bad, frozenset(incomplete))
         size = 1 if name == "one" else 2
-        is_read = name != "atomic" and verb == "read" and faults.down.intersection(entry.owners)
+        unopened = faults.lost_logs - {one.machine.member for one in self.world.running}
+        is_read = name != "atomic" and verb == "read" and (faults.down | unopened) & {*entry.owners}
         need = Read(size) if is_read else Write(size, sloppy=False)
         owner_sets = filter(None, (entry.owners, entry.others))
         if not all(need.is_met(Replicas(frozenset(owners)), group) for owners in owner_sets):
