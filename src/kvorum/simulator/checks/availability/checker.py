@@ -65,6 +65,7 @@ class AvailabilityChecker:
         world, diagnosis = self._world, self._diagnosis(call, call.began)
         cause = diagnosis.cause_of(type(error))
         has_timed_out = world.schedule.now >= call.began + world.plan.client_timeout
+        has_timed_out |= "not served within" in str(error)  # A lock's reads have less time.
         if cause is None and isinstance(error, NoNodeReachable) and has_timed_out:
             # A read that no node has served in time has this class too.
             cause = diagnosis.cause_of(QuorumNotMet)
