@@ -13,6 +13,7 @@ from kvorum.wire.batch_client import OVERDUE
 from kvorum.wire.client_frames import (
     FIRST_SENT_OFFSET,
     FORWARDED,
+    READ_FIRST,
     REPEATABLE,
     get_frame,
     get_ok_frame,
@@ -303,6 +304,31 @@ def test_retry_is_not_forwarded_while_its_put_waits_for_a_connection() -> None:
     forwarder.on_open(second, 0)
     assert len(port.take()) == 1
     retry.unknown()
+
+
+@pytest.mark.parametrize("is_acknowledged", [False, True])
+def test_put_is_not_forwarded_after_a_retry_has_overtaken_the_nodes_own_attempt(is_acknowledged):
+    """Otherwise, a delete could be executed again, and remove a later write of its client."""
+    harness, retry, port = OneNode(count=4), RecordingPort(), RecordingPort()
+    key, forwarder = foreign_key(harness), harness.node.forwarder
+    owners = harness.owners_of(key)
+    put = partial(harness.put, key, counter=1, w=3, lifetime=CODE_MAX, flags=READ_FIRST)
+    harness.connect(owners[0])
+    put()
+    # This fallback node now attempts the put itself, and waits for more nodes.
+    forwarder.on_not_opened(owners[0])
+    harness.env.forward_ports |= dict.fromkeys(owners, port)
+    put(client=retry)
+    [sent] = port.take()
+    if is_acknowledged:
+        ack = put_ok_frame(request_number(sent), owners[0], 1, b"", b"")
+        assert forwarder.on_response(ack[LENGTH_BYTES:])
+    harness.disconnect(owners[0])
+    harness.advance(3_000_000)
+    assert port.take() == []
+    harness.client.unknown()
+    put()
+    assert port.take() == []
 
 
 def test_non_owner_does_not_forward_a_resent_put_that_may_not_move() -> None:
