@@ -322,11 +322,12 @@ class Scrub(Task):
     def _continue_despite_damage(self, start: bytes) -> bool:
         """Handle the damage that the read from ``start`` has found. Return False if the scan ends.
 
-        A leaf that is being recomputed needs no new start, because the read has omitted its damaged
+        A leaf that is stale already needs no new start, because the read has omitted its damaged
         records. New starts would never end if there are more of those than the quarantine holds.
         """
         first, end = leaves_between(start, self._scanner.at)
-        if self.trees.stale.find(0, first, end) < 0:
+        damaged = [leaf_of(key) for key in self._damaged_keys if key[:1] == SPACE_RECORDS]
+        if all(self.trees.stale[leaf] for leaf in damaged if first <= leaf < end):
             self._mark_damaged_leaves(range(first, end))
             return True
         self.check_quarantine()  # The hash of a valid leaf may still include the damaged record.

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.base.config import NodeConfig
 from kvorum.base.thresholds import QUARANTINE_MAX
-from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
 from kvorum.model.records.record import first_record
@@ -251,6 +251,21 @@ def test_scrub_finishes_when_corrupt_records_overflow_the_quarantine(
     scenario.harness.advance(SECOND)
     assert scenario.trees.stale_count == 0
     assert scenario.harness.store.buffer.quarantine_count <= 200
+
+
+def test_verification_finishes_when_it_meets_more_corrupt_records_than_the_quarantine_holds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(QUARANTINE_MAX, "value", 1)
+    scenario, finished = ScrubScenario(200), []
+    for key in scenario.keys[:100]:
+        scenario.harness.damage(key)
+    scenario.scrub.verify(SPACE_RECORDS, SPACE_HINTS, lambda: finished.append(True))
+    scenario.harness.advance(2 * SECOND)
+    assert finished
+    assert scenario.trees.stale_count == 0
+    rows = [(key, scenario.harness.store.get(key) or b"") for key in scenario.keys[100:]]
+    assert scenario.trees.matches(0, LEAVES, rows)
 
 
 def test_scrub_finishes_when_one_step_meets_more_corrupt_records_than_the_quarantine_holds(
