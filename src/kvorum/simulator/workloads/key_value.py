@@ -347,6 +347,10 @@ class SimulatedClient(SimulatedIoAdapter):
         found = request.outcome()
         self.world.count("get ok")
         key = self._engine_key(request)
+        if not request.table_id:
+            # An earlier attempt has succeeded while the client looks up a dropped table again.
+            writes = self.world.history.writes.values()
+            key = next((one.key for one in writes if one.name == operation.name and one.key), key)
         if isinstance(request, GetAfter):
             after = request.query.context
             check_get_after(self.world, key, operation.name, operation.started_at, after, found)
