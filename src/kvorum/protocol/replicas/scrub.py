@@ -213,13 +213,18 @@ class Scrub(Task):
         if self.trees.stale_count:
             self._background.wake(self)
 
-    def _mark_damaged_leaves(self, recomputing: range = range(0)) -> None:
-        """``recomputing`` are stale leaves in which the scan itself has just found the damage."""
+    def _mark_damaged_leaves(self, just_read: range = range(0)) -> None:
+        """``just_read`` are the leaves of a read in which the scan itself has found the damage.
+
+        That read has omitted the damaged records, so the scan of a stale leaf need not start again.
+        New starts would never end if there are more such records than the quarantine holds.
+        """
         for key in self._damaged_keys:
             if key[:1] == SPACE_RECORDS:
                 self._records.table_stats.on_damaged(key)
-                if leaf_of(key) not in recomputing:
-                    self.trees.mark_stale(leaf_of(key))
+                leaf = leaf_of(key)
+                if not (leaf in just_read and self.trees.stale[leaf]):
+                    self.trees.mark_stale(leaf)
             elif key[:1] == SPACE_DUE:
                 self._records.due.rebuild_at = b""
         self._damaged_keys.clear()
@@ -293,8 +298,8 @@ class Scrub(Task):
                 self._settle_doubt([], 0, LEAVES)  # The node runs on files that it cannot verify.
             return 0
         del shared.store.buffer.read_scans[noted:]  # The rows are verified here.
-        if self._damaged_keys and not self._continue_despite_damage(start):
-            return scanner.cost
+        if self._damaged_keys:
+            self._mark_damaged_leaves(range(*leaves_between(start, scanner.at)))
         if not self._doubts:
             self._note_scrubbed(start if first else b"", scanner.at)
         wrong = trees.add_scanned(rows, scanner.at)
@@ -302,7 +307,7 @@ class Scrub(Task):
         if first <= self._verified_to < reached:
             self._verified_to = reached
         if first <= self._scrub_at < reached:
-            # Pass only verified leaves, because a damaged record or a stop interrupts a scan.
+            # Pass only verified leaves, because stale leaves or a stop interrupt a scan.
             self._scrub_at = min(reached, self._scrub_until)
         if wrong:
             self._on_wrong_leaves(first, reached)
@@ -318,21 +323,6 @@ class Scrub(Task):
         if self._doubts:
             self._settle_doubt(rows, first, reached)
         return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
-
-    def _continue_despite_damage(self, start: bytes) -> bool:
-        """Handle the damage that the read from ``start`` has found. Return False if the scan ends.
-
-        A leaf that is stale already needs no new start, because the read has omitted its damaged
-        records. New starts would never end if there are more of those than the quarantine holds.
-        """
-        first, end = leaves_between(start, self._scanner.at)
-        damaged = [leaf_of(key) for key in self._damaged_keys if key[:1] == SPACE_RECORDS]
-        if all(self.trees.stale[leaf] for leaf in damaged if first <= leaf < end):
-            self._mark_damaged_leaves(range(first, end))
-            return True
-        self.check_quarantine()  # The hash of a valid leaf may still include the damaged record.
-        self._scanner.stop()
-        return False
 
     def _read_other_rows(self, allowance: int) -> int:
         """Read rows that are not records. The write buffer reports any damage that it meets."""

@@ -253,17 +253,26 @@ def test_scrub_finishes_when_corrupt_records_overflow_the_quarantine(
     assert scenario.harness.store.buffer.quarantine_count <= 200
 
 
+@pytest.mark.parametrize("occasion", ["doubt", "crash", "recount"])
 def test_verification_finishes_when_it_meets_more_corrupt_records_than_the_quarantine_holds(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, occasion: str
 ) -> None:
     monkeypatch.setattr(QUARANTINE_MAX, "value", 1)
-    scenario, finished = ScrubScenario(200), []
+    scenario = ScrubScenario(200)
+    harness = scenario.harness
+    assert drain(harness.store.buffer)
     for key in scenario.keys[:100]:
-        scenario.harness.damage(key)
-    scenario.scrub.verify(SPACE_RECORDS, SPACE_HINTS, lambda: finished.append(True))
-    scenario.harness.advance(2 * SECOND)
-    assert finished
-    assert scenario.trees.stale_count == 0
+        stored = harness.engine.records[table_key(key)]
+        harness.engine.records[table_key(key)] = stored[:-1] + bytes([stored[-1] ^ 1])
+    if occasion == "doubt":
+        scenario.scrub.verify(SPACE_RECORDS, SPACE_HINTS, None)
+    elif occasion == "crash":
+        scenario.crash_and_restart()
+        harness.env.now += VERIFICATION_DELAY_MAX_US
+    else:
+        harness.node.records.table_stats.reset_counts()
+    assert any(scenario.scrub.work_for(10_000) == 0 for _ in range(200))
+    assert (scenario.trees.stale_count, harness.env.counters.leaves_mended) == (0, 0)
     rows = [(key, scenario.harness.store.get(key) or b"") for key in scenario.keys[100:]]
     assert scenario.trees.matches(0, LEAVES, rows)
 
