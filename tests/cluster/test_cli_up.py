@@ -313,7 +313,7 @@ def test_bench_exits_silently_when_interrupted_during_startup(
     assert tables_of(cluster) == before
 
 
-def test_demo_loses_no_writes_and_repairs_the_killed_node() -> None:
+def test_demo_loses_no_writes_and_repairs_the_killed_node(is_timed: bool) -> None:
     result = subprocess.run(
         [*KVORUM, "demo", "--json", "--records", "3000"],
         capture_output=True,
@@ -331,10 +331,11 @@ def test_demo_loses_no_writes_and_repairs_the_killed_node() -> None:
     )
     assert report["siblings"] == 2
     assert report["while_down"] > 0
-    # The first reads after the restart trigger read repair. They take milliseconds, whereas
-    # anti-entropy starts 0.1 s after a node connects and takes seconds.
     assert report["read_first"] == 500
-    assert 0 < report["read_first_mended"] <= report["read_first_lacked"] <= report["read_first"]
+    assert report["read_first_mended"] <= report["read_first_lacked"] <= report["read_first"]
     # Anti-entropy repairs the remaining records without any read.
-    assert report["exchanged"] >= report["missed"] > 0
+    assert report["exchanged"] >= max(report["missed"], report["while_down"] - 500, 1)
+    if is_timed:
+        # The demo's reads and checks race with anti-entropy, which starts 0.1 s after the restart.
+        assert min(report["read_first_mended"], report["missed"]) > 0
     assert report["whole_seconds"] > 0
