@@ -91,11 +91,11 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Write a value, replacing the current value of the key and any siblings.",
         ),
         "delete": Command(
-            "kvorum.cli.data.key_commands:delete",
+            "kvorum.cli.data.delete:delete",
             "Delete a key, several keys, or some elements of a set or map.",
         ),
         "add": Command(
-            "kvorum.cli.data.key_commands:add",
+            "kvorum.cli.data.elements:add",
             "Add elements to a set or map, or add an amount to a counter or number.",
         ),
         "touch": Command(

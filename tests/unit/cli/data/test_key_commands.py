@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import kvorum
-from kvorum.cli.data import key_commands
+from kvorum.cli.data import delete, key_commands
 from kvorum.client.results import Found
 from kvorum.errors import QuorumNotMet
 from kvorum.wire.client_frames import FALLBACK_READ, FOUND, MAY_MISS
@@ -107,7 +107,8 @@ def test_only_a_given_context_makes_a_write_to_a_busy_atomic_key_fail(
         table.set("k", b"other")
         return found
 
-    monkeypatch.setattr(key_commands, "read_before_write", get_and_be_overtaken)
+    for module in (key_commands, delete):
+        monkeypatch.setattr(module, "read_before_write", get_and_be_overtaken)
     outdated = table.get("k").context_text
     table.set("k", b"second")
     assert terminal.run(*command, "--table", "busy", f"--context={outdated}") == 1
