@@ -22,6 +22,8 @@ from kvorum.base import variables
 from kvorum.errors import (
     BadContext,
     BadRequest,
+    BatchFailed,
+    BatchInterrupted,
     ChangesLost,
     IncompleteReadWarning,
     InternalError,
@@ -273,6 +275,8 @@ __all__ = [
     "AsyncTable",
     "BadContext",
     "BadRequest",
+    "BatchFailed",
+    "BatchInterrupted",
     "Change",
     "ChangeFeed",
     "ChangesLost",

@@ -24,7 +24,7 @@ from kvorum.client.arguments import FOREVER
 from kvorum.client.listing import Listing
 from kvorum.client.own_table import recreating_table
 from kvorum.client.sync_client import Client, Table
-from kvorum.errors import BadRequest, Conflict, KvorumError, TooLarge
+from kvorum.errors import BadRequest, Conflict, TooLarge, error_of_batch
 from kvorum.model.table_options import LONGEST_TTL_SECONDS
 
 DEFAULT_TABLE: Final = "django_cache"
@@ -166,15 +166,19 @@ class KvorumCache(BaseCache):
         items = [(self._key(key, version), _encode(value)) for key, value in data.items()]
         results = self._table.set_many(items, ttl_seconds=ttl_seconds, return_exceptions=True)
         too_large = []
-        for key, result in zip(data, results, strict=True):
+        for index, (key, result) in enumerate(zip(data, results, strict=True)):
             if isinstance(result, TooLarge):
                 logger.warning("a value was not cached: %s", result)
-                too_large.append(key)
-            elif isinstance(result, KvorumError):
-                raise result
+                too_large.append((index, key))
         if too_large:
-            self.delete_many(too_large, version)  # Their previous values are stale now.
-        return too_large
+            # Their previous values are stale now, so deleting those takes the place of the writes.
+            stale = [items[index][0] for index, _ in too_large]
+            deletes = self._table.delete_many(stale, return_exceptions=True)
+            for (index, _), result in zip(too_large, deletes, strict=True):
+                results[index] = result
+        if error := error_of_batch(results):
+            raise error
+        return [key for _, key in too_large]
 
     @recreating_table
     def add(

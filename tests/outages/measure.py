@@ -118,6 +118,9 @@ def _run_call(app: Application, situation: Situation, call: Call) -> Result:
             call.run(app)
         except DynamoDBError as error:
             outcome, text = error.args
+        except kvorum.BatchFailed as error:
+            (failure,) = error.results  # The table's bulk calls have one item.
+            outcome, text = type(failure).__name__, str(failure)
         except (kvorum.KvorumError, WrongResult) as error:
             outcome, text = type(error).__name__, str(error)
     if warned and outcome in (OK, WrongResult.__name__):

@@ -253,6 +253,38 @@ def test_value_that_is_too_large_is_not_cached(kvorum_cluster, caplog):
     assert "a value was not cached" in caplog.text
 
 
+def test_set_many_that_has_stored_some_entries_is_not_refused():
+    with Cluster(5) as cluster:
+        cache, entries = open_cache(OPTIONS={"timeout_seconds": 1}), dict.fromkeys(range(20), 1)
+        cache.set_many(entries)
+        cluster.kill("de")
+        cluster.sleep(5)
+        with pytest.raises(kvorum.BatchFailed) as raised:
+            cache.set_many(entries)
+        stored = [isinstance(result, kvorum.Stored) for result in raised.value.results]
+        assert len(stored) == len(entries)
+        assert any(stored)
+
+
+def test_delete_many_continues_if_the_table_is_dropped_during_the_call(kvorum_cluster, monkeypatch):
+    cache, delete_many = open_cache(), kvorum.Table.delete_many
+    cache.set_many({"a": 1, "b": 2})
+
+    def drop_after_first_key(table, keys):
+        monkeypatch.undo()
+
+        def paced_keys():
+            yield from keys[:1] * 20
+            kvorum.connect().drop_table("django_cache")
+            yield from keys[1:]
+
+        return delete_many(table, paced_keys())
+
+    monkeypatch.setattr(kvorum.Table, "delete_many", drop_after_first_key)
+    cache.delete_many(["a", "b"])
+    assert cache.get_many(["a", "b"]) == {}
+
+
 def test_wrong_settings_are_reported(kvorum_cluster):
     with pytest.raises(ImproperlyConfigured, match="no option 'MAX_ENTRIES'"):
         open_cache(OPTIONS={"MAX_ENTRIES": 5})

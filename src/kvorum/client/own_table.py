@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final, TypeVar, cast
 
-from kvorum.errors import BadContext, UnknownTable
+from kvorum.errors import BadContext, BatchFailed, UnknownTable
 
 # Nodes learn of a drop at slightly different times, so one more attempt may not be enough.
 RECREATIONS_MAX: Final = 3
@@ -24,6 +24,10 @@ def recreating_table(method: Method) -> Method:
             try:
                 return method(self, *arguments, **named)
             except (UnknownTable, BadContext):  # A context may belong to the dropped table.
+                self._create_table()
+            except BatchFailed as error:
+                if not any(isinstance(result, UnknownTable) for result in error.results):
+                    raise
                 self._create_table()
         return method(self, *arguments, **named)
 

@@ -4,7 +4,7 @@ import os
 import shutil
 import subprocess
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from types import SimpleNamespace
 
@@ -12,6 +12,7 @@ import pytest
 
 from kvorum.base.config import NodeConfig
 from kvorum.base.operating_system import copies_on_write, file_system_type
+from kvorum.client.results import Stored
 from kvorum.errors import Overloaded
 from kvorum.server.disk import ballast, datadir
 from tests.support.command_line import kvorum
@@ -78,8 +79,9 @@ def is_at_rest(folder):
 
 
 def write(client, values):
-    with suppress(Overloaded):
-        return client.table("default").set_many(values)
+    results = client.table("default").set_many(values, return_exceptions=True)
+    assert all(isinstance(result, Stored | Overloaded) for result in results)
+    return all(isinstance(result, Stored) for result in results)
 
 
 @pytest.mark.long

@@ -1,6 +1,5 @@
 """Large values on small disks: a leader protects its followers, and clients wait for a flush."""
 
-from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -8,7 +7,8 @@ import pytest
 import kvorum
 from kvorum.base.config import NodeConfig
 from kvorum.client.core import session
-from kvorum.errors import KvorumError, Overloaded
+from kvorum.client.results import Stored
+from kvorum.errors import Overloaded
 from kvorum.protocol.disk.space import DiskSpace
 from kvorum.simulator.plans.generate_space import DISK_BYTES, RESERVE_BYTES
 from kvorum.simulator.plans.plan import Plan
@@ -66,8 +66,9 @@ def test_values_that_fit_only_one_at_a_time_do_not_fill_a_follower(has_mistake, 
         monkeypatch.setattr(DiskSpace, "reserve_on_majority", lambda *_: "")
     with Cluster(2) as nodes, nodes.client(timeout_seconds=5) as client:
         table, keys = keys_led_by_a(nodes, client, "a")
-        with suppress(KvorumError if has_mistake else Overloaded):
-            table.put_many([(key, bytes(DISK_BYTES // 8)) for key in keys[:10]])
+        items = [(key, bytes(DISK_BYTES // 8)) for key in keys[:10]]
+        results = table.put_many(items, return_exceptions=True)
+        assert has_mistake or all(isinstance(one, Stored | Overloaded) for one in results)
         nodes.sleep(3)
         assert nodes._machine("b").disk.has_run_out == has_mistake
 

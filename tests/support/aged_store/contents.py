@@ -105,12 +105,11 @@ def _store(table, records):
     """Store a batch before the drill. On a busy machine, the load can outrun the flushes."""
 
     def is_stored():
-        try:
-            table.set_many(records)
-        except Overloaded as error:
-            if "cannot keep up" not in str(error):
-                raise
-            return False
-        return True
+        results = table.set_many(records, return_exceptions=True)
+        errors = [result for result in results if isinstance(result, Exception)]
+        for error in errors:
+            if not isinstance(error, Overloaded) or "cannot keep up" not in str(error):
+                raise error
+        return not errors
 
     wait_until(is_stored, "the engine does not catch up with the load", 120)

@@ -7,6 +7,7 @@ from typing import Final
 from kvorum.cli.framework.parser import UsageError
 from kvorum.cli.framework.stdio import OutputLost, rendered
 from kvorum.errors import (
+    BatchFailed,
     CommandFailed,
     InUse,
     KvorumError,
@@ -85,7 +86,7 @@ def report(error: KvorumError, as_json: bool) -> int:
     if isinstance(error, NoNodeReachable) and not has_advice:
         text += f". {_REACHED_ADVICE if _Progress.has_reached_cluster else _NO_CLUSTER_ADVICE}"
     label = _LABELS_BY_EXIT_CODE[code]
-    if isinstance(error, CommandFailed | NodeFailed | NotNow):
+    if isinstance(error, CommandFailed | NodeFailed | NotNow) or type(error) is BatchFailed:
         label = "failed"
     elif isinstance(error, UsageError):
         label = "usage"

@@ -418,7 +418,7 @@ class AsyncTableCalls(AnyTable[V]):
         for the client's timeout, however, the remaining keys fail with ``NoNodeReachable``.
         """
         batch = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
-        return await self._runtime.run_bulk(batch, return_exceptions)
+        return await self._runtime.run_bulk(batch, return_exceptions, writes=False)
 
     @overload
     async def set_many(
@@ -465,16 +465,16 @@ class AsyncTableCalls(AnyTable[V]):
         ``(key, sort_key)`` pair. If a key occurs twice, the later value wins. The options are as in
         ``put``.
 
-        The batch is not atomic. Every item is attempted, and the first failure is raised at the
-        end. With ``return_exceptions``, the list contains the exception for each failed item
-        instead.
+        The batch is not atomic. Every item is attempted. If some fail, ``BatchFailed`` is raised at
+        the end, with each item's result. If all are refused, the first refusal is raised. With
+        ``return_exceptions``, the list contains the exception for each failed item instead.
         """
         if unknown:
             raise no_such_argument(self.set_many, unknown)
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, READ_FIRST, self._values)
-        return await self._runtime.run_bulk(batch, return_exceptions)
+        return await self._runtime.run_bulk(batch, return_exceptions, writes=True)
 
     @overload
     async def put_many(
@@ -522,16 +522,16 @@ class AsyncTableCalls(AnyTable[V]):
         is a blind write. Each key may be a ``(key, sort_key)`` pair. The writes of different keys
         may be applied in any order. The options are as in ``put``.
 
-        The batch is not atomic. Every item is attempted, and the first failure is raised at the
-        end. With ``return_exceptions``, the list contains the exception for each failed item
-        instead.
+        The batch is not atomic. Every item is attempted. If some fail, ``BatchFailed`` is raised at
+        the end, with each item's result. If all are refused, the first refusal is raised. With
+        ``return_exceptions``, the list contains the exception for each failed item instead.
         """
         if unknown:
             raise no_such_argument(self.put_many, unknown)
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, 0, self._values)
-        return await self._runtime.run_bulk(batch, return_exceptions)
+        return await self._runtime.run_bulk(batch, return_exceptions, writes=True)
 
     @overload
     async def delete_many(
@@ -570,14 +570,15 @@ class AsyncTableCalls(AnyTable[V]):
 
         Each key may be a ``(key, sort_key)`` pair. The options are as in ``put``.
 
-        The batch is not atomic. Every key is attempted, and the first failure is raised at the end.
-        With ``return_exceptions``, the list contains the exception for each failed key instead.
+        The batch is not atomic. Every key is attempted. If some fail, ``BatchFailed`` is raised at
+        the end, with each key's result. If all are refused, the first refusal is raised. With
+        ``return_exceptions``, the list contains the exception for each failed key instead.
         """
         if unknown:
             raise no_such_argument(self.delete_many, unknown)
         options = put_options(w, durability, sloppy, retry)
         batch = multi_request.deletes_of(self.name, keys, options)
-        return await self._runtime.run_bulk(batch, return_exceptions)
+        return await self._runtime.run_bulk(batch, return_exceptions, writes=True)
 
     async def keys(
         self,

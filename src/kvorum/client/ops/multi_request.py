@@ -410,6 +410,29 @@ class Pipeline(Generic[T]):
     def open_requests(self) -> list[Request[T]]:
         return list(self._open.values())
 
+    def submitted_requests(self) -> list[Request[T]]:
+        """Return the open requests, without those that the client has yet to submit."""
+        return [request for request in self._open.values() if request.deadline]
+
+    def abort(self, error: KvorumError) -> list[T | KvorumError]:
+        """Return the results of writes after ``error`` has ended the call early.
+
+        The error is the result of each write that was not submitted. One more copy stands for the
+        items that were never taken from the source.
+        """
+        for index, request in self._open.items():
+            if request.done:
+                failure = request.error
+                self._results[index] = failure if failure is not None else request.outcome()
+            elif request.deadline:
+                text = f"the call ended before the response arrived: {error}"
+                self._results[index] = OutcomeUnknown(text, request.put_id)
+            else:
+                self._results[index] = error
+        if not self._exhausted:
+            self._results.append(error)
+        return self.results()
+
     def results(self) -> list[T | KvorumError]:
         """Return results and errors in the order of the requests."""
         return [result for result in self._results if result is not None]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -16,7 +17,7 @@ from kvorum.client.ops.outage_limit import OutageLimit
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.results import Stored
 from kvorum.client.runtime.base import AsyncPauses
-from kvorum.errors import Conflict, KvorumError, Throttled
+from kvorum.errors import BatchFailed, Conflict, KvorumError, Throttled, error_of_batch
 
 T = TypeVar("T")
 
@@ -107,13 +108,15 @@ class AsyncRuntime(AsyncPauses):
         window: int = multi_request.WINDOW,
         waits_for_limits: bool = False,
         outage: OutageLimit | None = None,
+        is_bulk_write: bool = False,
     ) -> list[Any]:
         """Run requests in a pipeline, and return their results in order.
 
         With ``return_exceptions``, a failed request's result is its error. Otherwise the first
         error is raised after all requests have finished. With ``waits_for_limits``, throttled
         requests are resent for as long as some of them get through. With ``outage``, the remaining
-        requests fail without being sent once no node has responded for the timeout.
+        requests fail without being sent once no node has responded for the timeout. With
+        ``is_bulk_write``, the error that is raised accounts for all writes (``error_of_batch``).
         """
         if self.starting_feeds:
             began = self.now()
@@ -122,17 +125,30 @@ class AsyncRuntime(AsyncPauses):
                 outage.note_delay(self.now() - began)
         pipeline = multi_request.Pipeline(batch, window, self.bulk_window, outage)
         call = self.new_call()
-        while not pipeline.finished:
-            await self._submit_parts(pipeline.refill(self.now(), waits_for_limits), call)
-            if pipeline.is_throttled:
-                call.enough = 0
+        try:
+            while not pipeline.finished:
+                await self._submit_parts(pipeline.refill(self.now(), waits_for_limits), call)
+                if pipeline.is_throttled:
+                    call.enough = 0
+                    await self.wait(call, pipeline.open_requests())
+                    waits_for_limits = await self._resend_throttled(pipeline.open_requests())
+                    call = self.new_call()
+                    await self._submit_parts(pipeline.refill(self.now()), call)
+                call.enough = call.open // 2
                 await self.wait(call, pipeline.open_requests())
-                waits_for_limits = await self._resend_throttled(pipeline.open_requests())
-                call = self.new_call()
-                await self._submit_parts(pipeline.refill(self.now()), call)
-            call.enough = call.open // 2
-            await self.wait(call, pipeline.open_requests())
+        except KvorumError as error:
+            # The caller's iterator has failed, or the client was closed.
+            if not is_bulk_write:
+                raise
+            call.enough = 0
+            with suppress(KvorumError):
+                await self.wait(call, pipeline.submitted_requests())
+            if isinstance(batch_error := error_of_batch(pipeline.abort(error)), BatchFailed):
+                raise batch_error from error
+            raise
         results = pipeline.results()
+        if is_bulk_write and not return_exceptions and (batch_error := error_of_batch(results)):
+            raise batch_error
         return results if return_exceptions else multi_request.all_succeeded(results)
 
     async def _submit_parts(self, parts: Iterator[list[Any]], call: Call) -> None:
@@ -144,11 +160,13 @@ class AsyncRuntime(AsyncPauses):
             self.submit(part, call)
 
     async def run_bulk(
-        self, batch: Iterable[Request[Any] | KvorumError], return_exceptions: bool
+        self, batch: Iterable[Request[Any] | KvorumError], return_exceptions: bool, *, writes: bool
     ) -> list[Any]:
         """Run the requests of one of the ``_many`` calls."""
         outage = OutageLimit(self)
-        return await self.run_many(batch, return_exceptions, waits_for_limits=True, outage=outage)
+        return await self.run_many(
+            batch, return_exceptions, waits_for_limits=True, outage=outage, is_bulk_write=writes
+        )
 
     async def _resend_throttled(self, batch: list[Request[Any]]) -> bool:
         """Resend the throttled ones among finished requests. Return False if that is hopeless."""

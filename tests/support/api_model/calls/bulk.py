@@ -23,20 +23,26 @@ def _run_many(c, items, function, arguments, refused_argument, **options):
     """
     began, failure = c.now, c.choose("failure", ("", "returned", "raised"), 0.7)
     if failure == "raised":
-        # The error says nothing about the other items, unless the cluster is healthy.
         try:
             function([refused_argument, *arguments], **options)
+        except kvorum.BatchFailed as error:
+            results = error.results
         except kvorum.KvorumError as error:
+            # The error says nothing about the other items, unless the cluster is healthy.
             is_known = isinstance(error, kvorum.TooLarge) and c.program.is_healthy_since(began)
+            if is_known and function.__name__ != "get_many":
+                raise Mismatch("wrong error: a call that has written items is refused") from error
             for caller, call in items:
                 caller.end(call, None if is_known else kvorum.KvorumError())
             if not isinstance(error, kvorum.TooLarge):
                 raise
             return []
-        raise Mismatch("not refused: a key is too long")
-    results = function(
-        [refused_argument] * bool(failure) + arguments, return_exceptions=True, **options
-    )
+        else:
+            raise Mismatch("not refused: a key is too long")
+    else:
+        results = function(
+            [refused_argument] * bool(failure) + arguments, return_exceptions=True, **options
+        )
     refusals = [results.pop(0)] if failure else []
     for (caller, call), result in zip(items, results, strict=True):
         caller.end(call, result, options)

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import kvorum
 from kvorum.client.arguments import codec_of
+from kvorum.errors import error_of_batch
 from tests.support.api_model.model.history import Mismatch
 
 
@@ -235,7 +236,7 @@ class _Table(_Fallback):
         results = self.interface.many(method, requests)
         errors = [one for one in results if isinstance(one, kvorum.KvorumError)]
         if errors and not return_exceptions:
-            raise errors[0]
+            raise errors[0] if method == "get" else error_of_batch(results)
         return [self._found(one) if isinstance(one, Response) else one for one in results]
 
     @or_python
