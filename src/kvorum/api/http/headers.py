@@ -41,6 +41,14 @@ def accepts(header: bytes | None, wanted: bytes, over: bytes) -> bool:
     return _quality(qualities, wanted) > _quality(qualities, over)
 
 
+def names_type(header: bytes | None, media_types: tuple[bytes, ...]) -> bool:
+    """Return whether an ``Accept`` header lists one of these types itself, without ``q=0``."""
+    if header is None:
+        return False
+    qualities = _qualities(header)
+    return any(qualities.get(media_type, 0.0) > 0 for media_type in media_types)
+
+
 def accepts_gzip(header: bytes | None) -> bool:
     if header is None or (b"gzip" not in header and b"*" not in header):
         return False

@@ -3,7 +3,8 @@
 The operations are independent of each other and may run in any order. Only a limited number of them
 is in flight at a time. The response lists one result per operation, in request order. A result has
 the status that the operation would have had as a single request, and its headers and body as JSON
-fields. The batch itself has status 200 even if operations fail.
+fields. Siblings always have status 300, because their field cannot be mistaken for a value. The
+batch itself has status 200 even if operations fail.
 """
 
 from collections.abc import Callable

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvorum.api.http.errors import HttpProblem
 from kvorum.api.http.exchange import HttpResponse
-from kvorum.api.http.headers import Headers, accepts
+from kvorum.api.http.headers import Headers
 from kvorum.api.rest.base_request import AdmittedRequest
 from kvorum.api.rest.headers import (
     CONDITIONS,
@@ -59,7 +59,6 @@ OPTIONS: Final = {
     b"DELETE": DELETE_OPTIONS,
 }
 JSON_TYPE: Final = b"application/json"
-MULTIPART_TYPE: Final = b"multipart/mixed"
 
 
 class KeyRequest(AdmittedRequest):
@@ -121,7 +120,7 @@ class KeyRequest(AdmittedRequest):
 class KeyGet(KeyRequest):
     """A GET or HEAD request for one key."""
 
-    __slots__ = ("_after", "_condition", "_wants_json")
+    __slots__ = ("_accept", "_after", "_condition")
 
     def __init__(self, head: RequestHead, options: Options) -> None:
         super().__init__(head, options)
@@ -133,7 +132,7 @@ class KeyGet(KeyRequest):
             if b"if-match" in headers:
                 refuse_conditions(headers)
             self._condition = headers.get(b"if-none-match")
-            self._wants_json = accepts(headers.get(b"accept"), JSON_TYPE, MULTIPART_TYPE)
+            self._accept = headers.get(b"accept")
             self.traced = wants_trace(headers)
             if b"x-kvorum-after" in headers:
                 self._after = decode_context(headers[b"x-kvorum-after"], "X-Kvorum-After")
@@ -142,7 +141,7 @@ class KeyGet(KeyRequest):
                     raise HttpProblem("bad_header", text)
         else:  # Fast path for a request whose only header is Host.
             self._condition = None
-            self._wants_json = False
+            self._accept = None
 
     @override
     def _frame(self) -> bytes:
@@ -166,7 +165,7 @@ class KeyGet(KeyRequest):
 
     @override
     def _answer_of(self, frame: bytes) -> HttpResponse:
-        return answer_get(frame, self.api.names, self._condition, self._wants_json)
+        return answer_get(frame, self.api.names, self._condition, self._accept)
 
     @override
     def _on_timeout(self) -> None:

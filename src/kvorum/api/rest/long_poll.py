@@ -102,8 +102,10 @@ class WaitingGet(KeyGet):
         if self._condition is None:
             return answer.status == 404
         # Only a response with status 200 is converted to 304 Not Modified, so compare the ETags of
-        # siblings (300) and of a missing value (404) here. A missing value does not match "*".
-        if answer.status == 300 or (answer.status == 404 and self._condition.strip() != b"*"):
+        # siblings (300 or 409) and of a missing value (404) here. A missing value does not match
+        # "*".
+        has_siblings = answer.status in (300, 409)
+        if has_siblings or (answer.status == 404 and self._condition.strip() != b"*"):
             etag = answer.fields.partition(b"\r\nETag: ")[2].partition(b"\r\n")[0]
             return bool(etag) and etag_matches(self._condition, etag)
         return answer.status == 304

@@ -87,7 +87,8 @@ class Outcome(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 class Result(Outcome, kw_only=True):
     """The result of one operation of a batch.
 
-    `status` is the HTTP status that the operation would have had as a single request.
+    `status` is the HTTP status that the operation would have had as a single request. For a key
+    with siblings, it is 300.
     """
 
     status: int

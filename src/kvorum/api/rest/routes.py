@@ -293,6 +293,12 @@ _WRITE_HEADERS: Final[Document] = {
         "schema": {"const": "true"},
     },
 }
+_SIBLINGS: Final[Document] = {
+    "content": {
+        "multipart/mixed": {"schema": {}},
+        "application/json": {"schema": schema_of(Siblings)},
+    }
+}
 _FOUND: Final[Document] = {
     status: {"description": text, "headers": _READ_HEADERS | _TRACE_HEADERS | _ETAG} | content
     for status, text, content in (
@@ -303,15 +309,18 @@ _FOUND: Final[Document] = {
         ),
         (
             "300",
-            "The key has several concurrent values (siblings). The body contains all of them.",
-            {
-                "content": {
-                    "multipart/mixed": {"schema": {}},
-                    "application/json": {"schema": schema_of(Siblings)},
-                }
-            },
+            "The key has several concurrent values (siblings), and the Accept header names "
+            "`application/json` or `multipart/mixed`. The body contains all siblings.",
+            _SIBLINGS,
         ),
         ("304", "The key still has the ETag that was sent in If-None-Match.", {}),
+        (
+            "409",
+            "The key has several concurrent values (siblings), and the Accept header names "
+            "neither `application/json` nor `multipart/mixed`. The body contains all siblings, "
+            "as with status 300.",
+            _SIBLINGS,
+        ),
     )
 }
 _FEED_DESCRIPTION: Final = (

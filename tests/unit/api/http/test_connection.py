@@ -40,7 +40,7 @@ def test_pipelined_requests_run_in_order_and_reads_see_earlier_writes(client: Cl
     replies = client.take()
     assert [reply.status for reply in replies[::2]] == [204] * 20
     # Each read sees the preceding write, although all requests arrived at once.
-    assert [reply.status for reply in replies[1::2]] == [200] + [300] * 19
+    assert [reply.status for reply in replies[1::2]] == [200] + [409] * 19
 
 
 def test_host_in_absolute_target_overrides_host_header(client: Client) -> None:

@@ -89,11 +89,11 @@ def test_put_replaces_the_value_only_if_its_context_is_current(
     assert client.ask("GET", KEY).body == b"book, pen"
     put(client, b"book, lamp", X_Kvorum_Context=context)
     reply = client.ask("GET", KEY)
-    assert reply.status == 300
+    assert reply.status == 409
     put(client, b"all", X_Kvorum_Context=reply.headers["x-kvorum-context"])
     assert client.ask("GET", KEY).body == b"all"
     put(client, b"blind")
-    assert client.ask("GET", KEY).status == 300
+    assert client.ask("GET", KEY).status == 409
 
 
 def test_read_your_writes_header_accepts_only_a_valid_context_of_the_same_key(
@@ -137,7 +137,7 @@ def test_put_at_the_sibling_limit_must_replace_the_siblings(
     assert full.status == 409
     assert "without a context" in problem(full)["action"]
     fetched = client.ask("GET", KEY)
-    assert fetched.status == 300
+    assert fetched.status == 409
     assert b"without a context" in fetched.body.partition(b"\r\n--")[0]
     document = client.ask("GET", KEY, Accept="application/json").json()
     assert "without a context" in document["action"]
@@ -195,7 +195,7 @@ def test_identical_retried_write_creates_no_extra_sibling(client: Client) -> Non
     for value in (b"book", b"pen"):
         put(client, value)
         retry = put(client, value)
-    assert client.ask("GET", KEY).status == 300
+    assert client.ask("GET", KEY).status == 409
     context = client.ask("GET", KEY).headers["x-kvorum-context"]
     for _ in range(2):
         retry = put(client, b"ink", X_Kvorum_Context=context)
@@ -212,7 +212,7 @@ def test_siblings_are_returned_as_standard_mime_multipart(client: Client) -> Non
     put(client, b"book\r\n--x", Content_Type="text/plain")
     put(client, b"\xffpen", Content_Type="image/x")
     reply = client.ask("GET", KEY)
-    assert reply.status == 300
+    assert reply.status == 409
     message = message_from_bytes(
         f"Content-Type: {reply.headers['content-type']}\r\n\r\n".encode() + reply.body
     )
@@ -241,6 +241,41 @@ def test_siblings_are_returned_as_json_if_client_accepts_it(client: Client) -> N
     assert reply.headers["vary"] == "Accept"
 
 
+@pytest.mark.parametrize(
+    ("accept", "status", "kind"),
+    [
+        (None, 409, "multipart/mixed"),
+        ("*/*", 409, "multipart/mixed"),
+        ("text/plain", 409, "multipart/mixed"),
+        ("text/html, application/xml;q=0.9, */*;q=0.8", 409, "multipart/mixed"),
+        ("application/*", 409, "application/json"),
+        ("application/json-seq", 409, "multipart/mixed"),
+        ("application/json;q=0", 409, "multipart/mixed"),
+        ("multipart/mixed; q=0.0, */*", 409, "application/json"),
+        ("multipart/mixed", 300, "multipart/mixed"),
+        ("multipart/*", 300, "multipart/mixed"),
+        ("application/json;q=0, multipart/mixed", 300, "multipart/mixed"),
+        ("Application/JSON; charset=utf-8", 300, "application/json"),
+        ("text/plain, application/json;q=0.1", 300, "application/json"),
+    ],
+)
+def test_siblings_are_an_error_unless_the_client_names_their_format(
+    client: Client, accept: str | None, status: int, kind: str
+) -> None:
+    headers = {} if accept is None else {"Accept": accept}
+    put(client, b"book")
+    assert client.ask("GET", KEY, **headers).status == 200
+    put(client, b"pen")
+    expected = client.ask("GET", KEY, Accept=kind)
+    assert expected.headers["content-type"].startswith(kind)
+    assert expected.headers["vary"] == "Accept"
+    for condition in ({}, {"If_None_Match": expected.headers["etag"]}):
+        for method, body in (("GET", expected.body), ("HEAD", b"")):
+            reply = client.ask(method, KEY, **headers, **condition)
+            assert (reply.status, reply.body) == (status, body)
+            assert reply.headers | {"date": ""} == expected.headers | {"date": ""}
+
+
 def test_delete_without_context_removes_all_siblings(client: Client) -> None:
     assert client.ask("DELETE", KEY + NONE).status == 204
     put(client, b"book")
@@ -267,7 +302,7 @@ def test_delete_with_context_keeps_concurrent_values(client: Client) -> None:
     assert b"X-Kvorum-Deleted: true" in client.ask("GET", KEY).body
 
 
-@pytest.mark.parametrize(("puts", "status"), [(0, 404), (1, 200), (2, 300)])
+@pytest.mark.parametrize(("puts", "status"), [(0, 404), (1, 200), (2, 409)])
 def test_response_header_says_when_a_fallback_node_served_the_read(puts: int, status: int) -> None:
     one = OneNode(count=5, durable=False)
     key = one.owned_key()
@@ -310,7 +345,7 @@ def test_conditional_get_returns_304_while_the_record_is_unchanged(client: Clien
     put(client, b"pen")
     for condition in (etag, "*"):
         reply = client.ask("GET", KEY, If_None_Match=condition)
-        assert reply.status == 300, "If-None-Match applies only to successful responses"
+        assert reply.status == 409, "If-None-Match applies only to successful responses"
 
 
 def test_etag_does_not_depend_on_encoding_or_read_quorum(client: Client) -> None:

@@ -127,7 +127,7 @@ def test_value_is_sandboxed_and_keeps_its_content_type(content_type, is_embeddab
         assert ("cross-origin-resource-policy" not in reply.headers) == is_embeddable
     client.ask("PUT", f"{WRITE}&replace=false", b"2", Content_Type=content_type)
     siblings = client.ask("GET", KEY)
-    assert siblings.status == 300
+    assert siblings.status == 409
     assert siblings.headers["content-security-policy"].startswith("sandbox")
 
 
