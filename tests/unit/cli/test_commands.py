@@ -41,11 +41,14 @@ def test_get_with_wait_option_returns_when_the_value_changes(
 def test_get_shows_all_siblings_and_put_replaces_them(terminal: Terminal) -> None:
     assert terminal.run("put", "cart", "book", "--blind") == 0
     assert terminal.run("put", "cart", "pen", "--blind") == 0
-    assert terminal.run("get", "cart") == 0
-    assert sorted(terminal.stdout.split()) == [b"book", b"pen"]
-    assert "2 siblings" in terminal.stderr
-    assert terminal.run("get", "cart", "--one") == 5
-    assert terminal.run("get", "cart", "--raw") == 5
+    for options in ([], ["--wait", "1"]):
+        assert terminal.run("get", "cart", *options) == 5
+        assert sorted(terminal.stdout.split()) == [b"book", b"pen"]
+        assert "2 siblings" in terminal.stderr
+    for options in (["--one"], ["--raw"], ["--one", "--json"]):
+        assert (terminal.run("get", "cart", *options), terminal.stdout) == (5, b"")
+    assert terminal.run("get", "cart", "--json") == 0
+    assert len(terminal.document()["values"]) == 2
     assert terminal.run("put", "cart", "book,pen") == 0
     assert "replaced 2 siblings" in terminal.stderr
     assert terminal.run("get", "cart", "--one") == 0

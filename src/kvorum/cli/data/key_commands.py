@@ -32,7 +32,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
     utf8,
 )
-from kvorum.cli.framework.error_handling import NotFound
+from kvorum.cli.framework.error_handling import OK, NotFound
 from kvorum.cli.framework.output import PARTIAL_READ_NOTE, acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import Verbatim
 from kvorum.client.arguments import FOREVER, table_name
@@ -118,7 +118,7 @@ def get(
     one: Annotated[
         bool,
         "--one",
-        "Fail with exit code 5 if the key has siblings (several concurrently written values).",
+        "If the key has siblings, print no value and fail with exit code 5, also with --json.",
     ] = False,
     raw: Annotated[bool, "--raw", "Print only the bytes of the value, without a newline."] = False,
     wait: Annotated[
@@ -141,12 +141,14 @@ def get(
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
-) -> None:
+) -> int:
     """Print the value of a key, or all of its siblings, one per line.
 
     An item of a DynamoDB table (--table dynamodb.NAME) is printed as DynamoDB JSON.
 
-    Exits with 3 if the key has no value.
+    Exits with 3 if the key has no value. Exits with 5 if it has siblings (several concurrently
+    written values), so that a script does not take them for one value. With --json, which lists the
+    values separately, siblings are not an error.
     """
     key, sort_key = record.keys
     if context is not None and wait is None:
@@ -160,14 +162,15 @@ def get(
                     "because its reads always return the latest write"
                 )
             _show_item(client, items, record, raw)
-            return
+            return OK
         table = client.table(record.table)
         found = table.get(key, sort_key=sort_key, r=r, sloppy=sloppy, after=after)
         if wait is not None and (found.context == causal_context if causal_context else not found):
             known = found if causal_context else None
             found = table.wait(key, known, wait, sort_key=sort_key, r=r, sloppy=sloppy)
         has_elements = found.resolution >= Resolution.SET
-        if len(found.values) > 1 and (one or raw) and not has_elements:
+        has_siblings = len(found.values) > 1 and not has_elements
+        if has_siblings and (one or raw):
             raise SiblingsError(found.values, found.context)
         out.json(found_document(record.key, found, client.topology))
         if not found.values:
@@ -177,6 +180,7 @@ def get(
         out.raw(found.values[0])
     else:
         _show(found)
+    return SiblingsError.exit_code if has_siblings and not out.as_json else OK
 
 
 def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool) -> None:
