@@ -11,11 +11,11 @@ from kvorum.api.rest.keys import JSON_TYPE, KeyPut
 from kvorum.api.rest.request_schemas import decode_body
 from kvorum.api.rest.url_parsing import RequestHead
 from kvorum.base.overrides import override
-from kvorum.client.api.crdt_types import map_change, set_change
-from kvorum.client.arguments import JSON
+from kvorum.client.api.crdt_types import EXACT_JSON, map_change, set_change
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, REMOVE_EQUAL_JSON, with_option
+from kvorum.model.records.element_json import parse_element
 
 
 class Change(msgspec.Struct, forbid_unknown_fields=True):
@@ -74,7 +74,8 @@ class KeyChange(KeyPut):
 def encode_change(body: bytes, resolution: Resolution) -> bytes:
     """Encode the update in a JSON body. Raises ``HttpProblem`` if it is invalid.
 
-    Values are decoded with the codec that Python clients use.
+    Values are encoded as Python clients encode them, so that whitespace and escape sequences do not
+    make an element different. Only numbers keep their text.
     """
     usage = USAGE_BY_RESOLUTION[resolution]
     try:
@@ -97,17 +98,21 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
     if not isinstance(change.add, list) or (change.add if is_map else change.set):
         raise HttpProblem("bad_body", usage)
     try:
-        remove: list[Any] = [JSON.decode(bytes(element)) for element in change.remove]
+        remove: list[Any] = [_parsed(element) for element in change.remove]
         if is_map:
-            fields = {name: JSON.decode(bytes(value)) for name, value in change.set.items()}
-            encoded = map_change(JSON, fields, remove)
+            fields = {name: _parsed(value) for name, value in change.set.items()}
+            encoded = map_change(EXACT_JSON, fields, remove)
         else:
-            elements = [JSON.decode(bytes(element)) for element in change.add]
-            encoded = set_change(JSON, elements, remove)
+            elements = [_parsed(element) for element in change.add]
+            encoded = set_change(EXACT_JSON, elements, remove)
             if remove:
                 encoded = with_option(encoded, REMOVE_EQUAL_JSON)
-    except (KvorumError, ValueError, RecursionError) as error:
+    except (KvorumError, ValueError) as error:
         raise HttpProblem("bad_body", str(error)) from None
     if not encoded:
         raise HttpProblem("bad_body", EMPTY_UPDATE)
     return encoded
+
+
+def _parsed(element: msgspec.Raw) -> Any:
+    return parse_element(bytes(element).decode())

@@ -22,7 +22,10 @@ from collections.abc import (
 )
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from numbers import Number
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar
+
+import msgspec
 
 from kvorum.base.overrides import override
 from kvorum.client.api.async_table_methods import AsyncTableCalls
@@ -71,7 +74,7 @@ from kvorum.model.records.crdt_set_map import (
     unpack_field,
     with_option,
 )
-from kvorum.model.records.element_json import json_of
+from kvorum.model.records.element_json import NumberParser, json_of
 from kvorum.wire.client_frames import NO_EXPIRY
 
 if TYPE_CHECKING:
@@ -97,6 +100,9 @@ _OPTION_NAMES: Final = (
 _ORDINARY_OPTION_NAMES: Final = (
     "r", "w", "retry", "attempts", "context", "content_type", "sort_key", "remove",
 )  # fmt: skip
+# Stores the results of ``parse_element``. The bytes are those of ``JSON``, except that numbers keep
+# their text.
+EXACT_JSON: Final[Codec[Any]] = Codec(msgspec.json.encode, JSON.decode, JSON.content_type)
 SET_CHANGE_TOO_LATE: Final = (
     "the set was not changed, because reading it, or waiting for this client's earlier changes of "
     "it, took the whole timeout. Try again, or raise timeout_seconds"
@@ -473,22 +479,25 @@ def _name_bytes(name: str) -> bytes:
 def counter_change(amount: int) -> bytes:
     """Encode a change of a counter. Raises ``BadRequest`` unless the amount is an integer."""
     given = number("amount", amount)
-    return b"%d" % integer_argument(
-        "amount", given, -INTEGER_MAX, INTEGER_MAX, "9223372036854775807"
-    )
+    integer = integer_argument("amount", given, -INTEGER_MAX, INTEGER_MAX, "9223372036854775807")
+    # A ``Decimal`` or ``Fraction`` can have a fraction that its conversion to a float has lost.
+    if isinstance(amount, Number) and integer != amount:
+        raise BadRequest(f"amount={amount!r}: must be a whole number")
+    return b"%d" % integer
 
 
-def document_of(found: Found[bytes]) -> Any:
+def document_of(found: Found[bytes], number: NumberParser = float) -> Any:
     """Return a set as a list, or a map as a dict, in a form that can be written as JSON."""
     versions = sorted(live_versions(found), key=WRITE_ORDER)
     if found.resolution is not Resolution.MAP:
         # Concurrent additions of one element leave a value each.
         elements = dict.fromkeys([(version.data, version.content_type) for version in versions])
-        return [json_of(data, bool(kind)) for data, kind in elements]
+        return [json_of(data, bool(kind), number) for data, kind in elements]
     document = {}
     for version in versions:
         name, data = unpack_field(version.data)
-        document[name.decode("utf-8", "replace")] = json_of(data, bool(version.content_type))
+        value = json_of(data, bool(version.content_type), number)
+        document[name.decode("utf-8", "replace")] = value
     return document
 
 

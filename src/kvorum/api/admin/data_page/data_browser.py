@@ -25,6 +25,7 @@ from kvorum.client.results import oldest_first
 from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.element_json import exact_number
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.status.json_views import (
     context_from_text,
@@ -211,7 +212,7 @@ def _record_document(
     ]
     merges = resolution >= Resolution.SET
     if versions and resolution in (Resolution.SET, Resolution.MAP):
-        versions = [(versions[-1][0], msgspec.json.encode(document_of(found)))]
+        versions = [(versions[-1][0], msgspec.json.encode(document_of(found, exact_number)))]
     return BrowsedRecord(
         bytes_document(record.sort_key),
         context_text(found.context),

@@ -23,7 +23,12 @@ from kvorum.model.records.crdt_set_map import (
     pack_field,
     unpack_field,
 )
-from kvorum.model.records.element_json import canonical_json, json_of
+from kvorum.model.records.element_json import (
+    canonical_json,
+    exact_number,
+    json_of,
+    with_unique_names,
+)
 from kvorum.model.records.version_vector import DotSet
 
 Contents = dict[str, Raw] | list[Raw] | int  # A map, a set or a counter.
@@ -121,7 +126,7 @@ def _shown(data: bytes) -> bytes:
         data.decode()
         return msgspec.json.format(data, indent=-1)
     except ValueError:
-        return msgspec.json.encode(json_of(data, False))
+        return msgspec.json.encode(json_of(data, False, exact_number))
     except RecursionError:
         raise BadRequest("an element of this key is nested too deeply to be edited here") from None
 
@@ -138,15 +143,7 @@ def _parse(text: bytes, resolution: Resolution) -> Any:
 
 def refuse_repeated_names(text: bytes) -> None:
     """Raise ``ValueError`` if an object has a name twice, because one value would be ignored."""
-    json.loads(text, object_pairs_hook=_check_names, parse_int=str)
-
-
-def _check_names(fields: list[tuple[str, object]]) -> None:
-    seen = set()
-    for name, _ in fields:
-        if name in seen:
-            raise ValueError(f"the name {name!r} occurs twice in one object")
-        seen.add(name)
+    json.loads(text, object_pairs_hook=with_unique_names, parse_int=str)
 
 
 def _has_object(element: bytes) -> bool:

@@ -74,8 +74,8 @@ class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
 
     table: TableName
     key: Key
-    before: dict[str, Any] | list[Any] | int | str
-    after: dict[str, Any] | list[Any] | int | str
+    before: dict[str, msgspec.Raw] | list[msgspec.Raw] | int | str
+    after: dict[str, msgspec.Raw] | list[msgspec.Raw] | int | str
     sort_key: str = ""
     encoding: Encoding = "text"
     # Fail with ``conflict`` if an edited field of a map is no longer as in ``before``.

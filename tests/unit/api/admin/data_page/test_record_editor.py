@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any, cast
 
+import msgspec
 import pytest
 
 from kvorum import JSON, Conflict, aconnect
@@ -28,7 +29,7 @@ def cart(cluster: Cluster) -> Any:
     return cluster.client().maps("carts", values=JSON)["k"]
 
 
-def save(cluster: Cluster, after: dict[str, int], *intrusions: Callable[[Any], object]) -> None:
+def save(cluster: Cluster, after: dict[str, Any], *intrusions: Callable[[Any], object]) -> None:
     """Save an edit as the page does. Another client runs an intrusion before each of the puts."""
     remaining = list(intrusions)
 
@@ -50,7 +51,8 @@ def save(cluster: Cluster, after: dict[str, int], *intrusions: Callable[[Any], o
                 sloppy_for=lambda table: None,
                 resolution_of=lambda table: Resolution.MAP,
             )
-            body = ChangeWish("carts", "k", BEFORE, after, if_unchanged=True)
+            wish = ChangeWish("carts", "k", BEFORE, after, if_unchanged=True)
+            body = msgspec.json.decode(msgspec.json.encode(wish), type=ChangeWish)
             request = SimpleNamespace(body=body, credentials=None)
             await change_elements(cast(Any, api), cast(Any, request))
 
@@ -97,3 +99,9 @@ def test_edit_is_saved_although_the_first_owner_has_missed_writes(cluster: Clust
         cluster.start(node, at_once=True)
         save(cluster, {"book": 3})
         assert cart(cluster).read() == {"book": 3}
+
+
+def test_edit_that_is_sent_as_a_json_value_keeps_all_digits(cluster: Cluster) -> None:
+    save(cluster, BEFORE | {"total": msgspec.Raw(b"12345678901234567.89")})
+    stored = cluster.client().table("carts").get("k").data
+    assert any(field.endswith(b"total12345678901234567.89") for field in stored)
