@@ -1,7 +1,9 @@
 """The ``kvorum add`` command, and the removal of elements from a set or map."""
 
 import json
+import re
 from collections.abc import Iterable
+from decimal import Decimal, InvalidOperation
 from typing import Annotated, Any, Final
 
 from msgspec import to_builtins
@@ -36,9 +38,13 @@ from kvorum.model.records.crdt_set_map import (
     unpack_field,
     with_option,
 )
+from kvorum.model.records.element_json import canonical_json, parse_element, rounded_json
 from kvorum.status.json_views import stored_document, text_document
 
 SEVERAL_KEYS: Final = "To delete several keys, use --prefix or --stdin"
+_NUMBER: Final = re.compile(r"-?[0-9][-+.0-9eE]*")
+# A number with an exponent, with a needless zero at the end of its fraction, or the integer -0.
+_AMBIGUOUS_NUMBER: Final = re.compile(r"-?[0-9.]+[eE][-+]?[0-9]+|-?[0-9]+\.[0-9]+0|-0")
 COUNTER_USAGE: Final = (
     "a counter is changed by adding exactly one number. To reset it to 0, use `kvorum delete KEY`"
 )
@@ -48,7 +54,8 @@ Elements = Annotated[
     "ELEMENT...",
     "What to add: elements for a set, NAME=VALUE pairs for a map, or one number for a counter "
     "or an atomic table. An argument that is valid JSON is parsed as JSON, and any other "
-    "argument is a string.",
+    "argument is a string. In a set or map, a number that programs would read in another "
+    "spelling, such as 1.10 or 12e3, is refused: put it in double quotes to store a string.",
 ]
 
 
@@ -109,24 +116,30 @@ def add_elements(
     client: Client, record: RecordName, add: Iterable[str], ttl_seconds: float | None
 ) -> Stored[Any]:
     """Add command-line elements to a set, map or counter, depending on the table's kind."""
+    # Imported here so that deletes of whole keys start faster.
+    from kvorum.client.api.crdt_types import EXACT_JSON
+
     stored: Stored[Any] | None
     table, keys = record.table, record.keys
     kind = _resolution(client, table)
     if kind == "map":
-        stored = client.maps(table)[keys].change(dict(map(_field, add)), ttl_seconds=ttl_seconds)
+        fields = dict(map(_field, add))
+        stored = client.maps(table, values=EXACT_JSON)[keys].change(fields, ttl_seconds=ttl_seconds)
     elif kind == "counter":
         if ttl_seconds is not None:
             raise BadParameter(
                 "--ttl cannot be used with a counter, because counters do not expire"
             )
-        amounts = [read_value(text) for text in add]
+        amounts = [_amount(text) for text in add]
         if len(amounts) != 1:
             raise BadParameter(COUNTER_USAGE)
         stored = client.counters(table)[keys].add(amounts[0])
     else:
         # Treat the elements as members of a set. If the table does not hold sets, the node rejects
         # the request.
-        stored = client.sets(table)[keys].change(map(read_value, add), ttl_seconds=ttl_seconds)
+        members = [_element_to_add(text) for text in add]
+        sets = client.sets(table, values=EXACT_JSON)
+        stored = sets[keys].change(members, ttl_seconds=ttl_seconds)
     assert stored is not None
     return stored
 
@@ -141,7 +154,7 @@ def remove_elements(
 ) -> None:
     """Remove elements from a set or fields from a map, and report those that were missing."""
     # Imported here because most tables do not need it.
-    from kvorum.client.api.crdt_types import map_change, set_change
+    from kvorum.client.api.crdt_types import EXACT_JSON, map_change, set_change
 
     key, sort_key = record.keys
     kind = _resolution(client, record.table)
@@ -156,7 +169,8 @@ def remove_elements(
     if kind == "map":
         change = map_change(JSON, {}, texts)
     elif blind:
-        change = with_option(set_change(JSON, (), map(read_value, texts)), REMOVE_EQUAL_JSON)
+        removals = set_change(EXACT_JSON, (), map(_element_to_remove, texts))
+        change = with_option(removals, REMOVE_EQUAL_JSON)
     if not blind:
         found = read_before_write(client, record, r, write, "--blind to remove without reading")
         if kind == "map":
@@ -184,23 +198,40 @@ def _set_removals(found: Found[bytes], texts: list[str]) -> tuple[bytes, list[st
 
     Also return the texts that match no element.
     """
-    from kvorum.model.records.element_json import canonical_json
+    from kvorum.client.api.crdt_types import EXACT_JSON
 
-    removals: dict[bytes, list[bytes]] = {}
+    stored: dict[bytes, list[tuple[bytes, bytes]]] = {}
     for version in live_versions(found):
         form = canonical_json(version.data, bool(version.content_type))
-        removal = encode_element_removal(version.content_type, version.data)
-        removals.setdefault(form, []).append(removal)
+        stored.setdefault(form, []).append((version.content_type, version.data))
     parts: list[bytes] = []
     missing: list[str] = []
     for text in texts:
-        as_json = canonical_json(json.dumps(read_value(text)).encode())
-        stored = removals.get(as_json) or removals.get(canonical_json(typed_bytes(text), True))
-        if not stored:
-            missing.append(text)
-        # The node may find the element although this command's read has missed it.
-        parts += stored or [encode_element_removal(b"", JSON.encoded(read_value(text)))]
+        elements = _elements_printed_as(text, stored)
+        if not elements:
+            # The node may find the element although this command's read has missed it.
+            data = EXACT_JSON.encoded(_element_to_remove(text))
+            rounded = rounded_json(data)
+            elements = [(b"", data), (b"", rounded)]
+            if (b"", rounded) not in stored.get(canonical_json(rounded), []):
+                missing.append(text)
+        parts += [encode_element_removal(*element) for element in dict.fromkeys(elements)]
     return b"".join(parts), missing
+
+
+def _elements_printed_as(
+    text: str, stored: dict[bytes, list[tuple[bytes, bytes]]]
+) -> list[tuple[bytes, bytes]]:
+    """Select from the content types and bytes of elements, which are grouped by their JSON form."""
+    given = typed_bytes(text)
+    as_string = stored.get(canonical_json(given, True), [])
+    as_json = stored.get(canonical_json(given), [])
+    if _element_to_remove(text) == text:
+        return as_string or as_json
+    # The argument 1.10 means the string "1.10" rather than the equal number 1.1.
+    if as_string and _NUMBER.fullmatch(text) and (b"", given) not in as_json:
+        return as_string
+    return as_json or as_string
 
 
 def _resolution(client: Client, table: str) -> str:
@@ -215,17 +246,43 @@ def _field(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals:
         raise BadParameter(f"{text!r}: write a field of a map as NAME=VALUE")
-    return name, read_value(value)
+    return name, _element_to_add(value)
 
 
-def read_value(text: str) -> Any:
-    """Parse an argument as JSON, or return it unchanged if it is not valid JSON."""
+def _element_to_add(text: str) -> Any:
+    """Parse an argument as JSON, or return it unchanged if it is not valid JSON.
+
+    A number is refused if programs would read it in another spelling. Versions such as 1.10 and
+    hashes such as 1234e56 look like that, and only the user knows whether a string is meant.
+    """
+    as_string = f"To store a string, write '{json.dumps(text)}'"
     try:
-        return json.loads(text, parse_constant=_reject_constant)
+        value = parse_element(text)
+    except json.JSONDecodeError:
+        return text
+    except ValueError as error:
+        raise BadParameter(f"nothing was added, because {error}. {as_string}") from None
+    if _AMBIGUOUS_NUMBER.fullmatch(text.strip()):
+        read = repr(json.loads(text))
+        if read != text.strip():
+            raise BadParameter(
+                f"nothing was added, because programs would read {text!r} as the number {read}. "
+                f"{as_string}. To store a number, leave out the exponent and trailing zeros"
+            )
+    return value
+
+
+def _element_to_remove(text: str) -> Any:
+    """Parse an argument as JSON, or return it unchanged if only a string can have that text."""
+    try:
+        return parse_element(text)
     except ValueError:
         return text
 
 
-def _reject_constant(constant: str) -> None:
-    """Reject NaN and Infinity, which Python accepts although they are not valid JSON."""
-    raise ValueError(constant)
+def _amount(text: str) -> Any:
+    """Parse the amount to add to a counter without rounding it. The client checks the result."""
+    try:
+        return json.loads(text, parse_float=Decimal)
+    except (ValueError, InvalidOperation):
+        return text

@@ -11,6 +11,8 @@ from contextlib import suppress
 from math import isfinite
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, cast
 
+import msgspec
+
 from kvorum.base.bounded_input import read_file, read_stream
 from kvorum.base.config import VALUE_BYTES_LIMIT
 from kvorum.base.file_errors import using
@@ -214,8 +216,10 @@ def elements_text(found: Found) -> str:
     """Return the elements of a set or map as JSON."""
     # Imported here because most tables do not need it.
     from kvorum.client.api.crdt_types import document_of
+    from kvorum.model.records.element_json import exact_number
 
-    return json.dumps(document_of(found), ensure_ascii=False)
+    text = msgspec.json.encode(document_of(found, exact_number))
+    return msgspec.json.format(text, indent=0).decode()
 
 
 def _print_notes(found: Found) -> None:
