@@ -1,6 +1,7 @@
 """Value codecs, and the errors for values and arguments that do not fit."""
 
 import json
+from http import HTTPStatus
 from typing import Any
 
 import pytest
@@ -110,3 +111,28 @@ def test_error_for_an_unknown_keyword_argument_suggests_the_right_one(name: str,
 )
 def test_json_codec_decodes_like_the_standard_library(data):
     assert repr(kvorum.JSON.decode(data)) == repr(json.loads(data))
+
+
+@pytest.mark.parametrize(
+    "key", [42, 7, -1, 10**30, True, False, None, 1.5, -0.0, 1e16, 1e-7, 1e300, HTTPStatus.OK]
+)
+def test_json_codec_refuses_two_keys_that_get_the_same_name(key: Any) -> None:
+    (name,) = json.loads(json.dumps({key: 0}))
+    for fields in ({key: 1, name: 2}, {name: 1, "other": 2, key: 1}):
+        for value in (fields, [0, {"cart": (fields,)}]):
+            with pytest.raises(kvorum.BadRequest) as raised:
+                kvorum.JSON.encoded(value)
+            assert repr(name) in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        {42: 1, "43": 2, None: 3, True: 4, 2.5: 5},
+        {1: 1, "1.0": 2, "True": 3, "true": 4},
+        [{42: 1}, {"42": {42: 1}}],
+        {"text": '{"42":1,"42":1}', 'a"42': 1, 42: 1},
+    ],
+)
+def test_json_codec_converts_other_keys_like_the_standard_library(value: Any) -> None:
+    assert kvorum.JSON.encoded(value) == json.dumps(value, separators=(",", ":")).encode()
