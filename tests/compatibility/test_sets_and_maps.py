@@ -117,6 +117,22 @@ def test_old_node_removes_an_element_in_another_encoding(new, old) -> None:
     assert new.sets("set")["codec"].read() == {13}
 
 
+@pytest.mark.parametrize("options", [[], ["--blind"]])
+@pytest.mark.parametrize("node", "ac")
+def test_numbers_that_the_old_release_has_rounded_are_removed_by_their_text(
+    cluster, old_environment, new, node, options
+) -> None:
+    def run(environment: dict[str, str] | None, command: str, *words: str) -> None:
+        place = ["numbers", "--table", "set", "--nodes", cluster.processes[node].address]
+        line = [sys.executable, "-m", "kvorum", command, *place, *words]
+        subprocess.run(line, env=environment, check=True)
+
+    numbers = ["1.10", "1234e56", "12345678901234567.89", "[0.10000000000000001]"]
+    run(old_environment, "add", "kept", *numbers)
+    run(None, "delete", *numbers, "--via", *options)
+    assert new.sets("set")["numbers"].read() == {"kept"}
+
+
 @pytest.mark.parametrize("kind", ["set", "map"])
 def test_export_of_the_old_release_replaces_elements_and_lifetimes(
     cluster, old_environment, new, kind, tmp_path
