@@ -114,7 +114,7 @@ def mint(
         table.id,
         partition_key,
         b"",
-        b"",
+        context if table.resolution == Resolution.LWW else b"",
         value,
         content_type,
         client,

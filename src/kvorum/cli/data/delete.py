@@ -31,6 +31,7 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.error_handling import NotFound
 from kvorum.cli.framework.parser import MissingParameter
+from kvorum.client.ops.requests import context_to_delete_all
 from kvorum.client.results import after_read
 from kvorum.client.sync_client import Client
 from kvorum.errors import Conflict, SettingsInvalid
@@ -129,6 +130,7 @@ def _delete_record(
     key, sort_key = record.keys
     table = client.table(record.table)
     found = None
+    causal_context: bytes | None
     if context is not None:
         causal_context = context_from_text(context)
     elif blind:
@@ -145,7 +147,8 @@ def _delete_record(
         if not found.values:
             warn_if_possibly_stale(found)
             raise with_sort_keys_note(NotFound(f"{record} has no value to delete"), client, record)
-        causal_context = found.context
+        resolution = client.runtime.session().tables.resolution_of(table.name)
+        causal_context = context_to_delete_all(resolution, found.context)
     try:
         stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
     except Conflict:

@@ -151,8 +151,9 @@ class TableCalls(AnyTable[V]):
 
         If ``context`` is omitted, the value replaces the key's current values, as with ``set``.
 
-        - ``context``: the context from an earlier get or write of this key. The put replaces only
-          the versions in that context. In an atomic table, it succeeds only if the key has not
+        - ``context``: the context from an earlier get or write of this key. In a table that keeps
+          siblings, the put replaces only the versions in that context. In a last-write-wins table,
+          it replaces later values too. In an atomic table, it succeeds only if the key has not
           changed since then (compare-and-set). ``context=None`` makes a blind write, which reads
           nothing: in a table that keeps siblings, the value is stored beside the existing values.
         - ``if_absent``: in an atomic table, write only if the key has no value.
@@ -228,9 +229,10 @@ class TableCalls(AnyTable[V]):
     ) -> Stored[V]:
         """Delete a record, and return a ``Stored``.
 
-        With ``context``, only the versions in that context are deleted. Without it, the coordinator
-        reads the record first and deletes all values that it finds. A missing key is not an error.
-        Records with other sort keys are not affected. A counter is reset to 0 with any context.
+        With ``context``, only the versions in that context are deleted, so a value that was written
+        after that read remains. Without it, the coordinator reads the record first and deletes all
+        values that it finds. A missing key is not an error. Records with other sort keys are not
+        affected. A counter is reset to 0, and refuses a context with ``BadRequest``.
 
         The options and errors are as in ``put``.
         """
@@ -295,7 +297,9 @@ class TableCalls(AnyTable[V]):
         ``kvorum.DELETE``. A result of None raises ``BadRequest``. Returns the ``Stored`` of the
         write. The options and errors are as in ``get`` and ``put``.
 
-        The read needs ``r`` replicas even if ``w`` is lower, because ``merge`` computes from it.
+        The read needs ``r`` replicas even if ``w`` is lower, because ``merge`` computes from it. In
+        a last-write-wins table, ``QuorumNotMet`` is raised if the read lacks a write that this
+        client has left on fallback nodes.
 
         The result keeps the stored fields that the table's model class does not know. It also keeps
         the latest expiry of the values that were read, unless ``ttl_seconds`` or the table gives a

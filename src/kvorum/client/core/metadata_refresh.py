@@ -19,16 +19,23 @@ from kvorum.client.ops.control_requests import (
     make_topology_request,
 )
 from kvorum.client.ops.requests import Put, Request
-from kvorum.errors import KvorumError, QuorumNotMet, UnknownTable
+from kvorum.errors import BadRequest, KvorumError, QuorumNotMet, UnknownTable
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
+from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages import TableAnswer, TableDrop, TableQuery, TableSet, TopologyAnswer
 from kvorum.wire.messages.base import ClientAnswer
 from kvorum.wire.messages.membership_changes import JoinAnswer, MemberChanged
 
 if TYPE_CHECKING:
     from kvorum.client.core.session import ClientSession
+
+COUNTER_WITH_CONTEXT: Final = (
+    "a counter cannot be deleted with a context, because later additions would be removed too; "
+    "nothing was written. Subtract the amount that you have read, or omit the context to reset "
+    "the counter"
+)
 
 LEADER_HEDGE_DELAY_US: Final = 1_000_000
 CONNECTION_RECHECK_US: Final = 50_000
@@ -60,7 +67,7 @@ class TableNames:
         self._lookups: dict[str, Request[Any]] = {}  # The open lookups, by table name.
 
     def resolve(self, request: Request[Any]) -> bool:
-        """Set a request's table id. Returns False if the request must wait for a lookup."""
+        """Set a request's table id. Returns False if it must wait for a lookup, or has failed."""
         table_id = self.ids.get(request.table)
         if table_id is None:
             self._look_up_table(request)
@@ -69,6 +76,9 @@ class TableNames:
         if not isinstance(request, Put):
             return True
         resolution = request.resolution = self._resolutions.get(table_id, Resolution.SIBLINGS)
+        if resolution is Resolution.COUNTER and request.context and request.flags == TOMBSTONE:
+            self._session.fail_request(request, BadRequest(COUNTER_WITH_CONTEXT))
+            return False
         request.retries_by_default = resolution is Resolution.LWW and request.options.retry is None
         if table_id in self._atomic:
             # A put to an atomic table can be retried on any node, because the Raft leader
@@ -78,6 +88,10 @@ class TableNames:
             request.repeatable = request.is_idempotent = True
             request.hedge_delay_us = LEADER_HEDGE_DELAY_US
         return True
+
+    def resolution_of(self, table: str) -> Resolution:
+        """Return the type of a table that a request has just used."""
+        return self._resolutions.get(self.ids.get(table, b""), Resolution.SIBLINGS)
 
     def learn_from(self, answer: ClientAnswer) -> None:
         """Update the cache from a response, if it describes tables."""

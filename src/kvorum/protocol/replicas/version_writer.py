@@ -124,9 +124,11 @@ CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
 # A completed put is remembered, so that retries are recognized. The record that the put wrote is
 # kept in memory too, but only if the record has at most this many bytes.
 RETAINED_RECORD_BYTES_MAX: Final = 1024
-# In a last-write-wins table, a touch raises the value's timestamp by one. Other writes raise it by
-# more than this, so that they win over concurrent touches even if their node's clock is behind.
+# In a last-write-wins table, a touch raises the value's timestamp by one. A delete with a context
+# raises it just beyond this many touches, and so removes no later value. Other writes raise it by
+# more, so that they win over both even if their node's clock is behind.
 TOUCHES_UNSEEN_MAX: Final = 16
+DELETE_STEP: Final = TOUCHES_UNSEEN_MAX + 1
 HASH_COLLISION: Final = "this key cannot be stored, because a different key has the same hash"
 
 
@@ -203,6 +205,10 @@ class CreatedVersion:
         """
         self._response = context_of_dot(key, self.dot, self.clock), 0
         self._created = b""
+        self.remember_write(put)
+
+    def remember_write(self, put: PutRequest) -> None:
+        """Remember a write whose value the record does not show, to recognize its retries."""
         self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
     def remember_touch(self, key: bytes) -> None:
@@ -450,16 +456,13 @@ class VersionWriter:
         This keeps a retried put from being written twice (rule 5 in the module docstring). A put
         with the same id but a different value is a different write, and is stored.
         """
-        if put.put_id == NO_PUT_ID or partition_key_of(held) != put.partition_key:
+        if partition_key_of(held) != put.partition_key:
             return None
-        write = (put.is_delete, put.content_type, put.value)
-        record = record_of(held)
-        for encoded in split_values(record):
-            value = Value(encoded)
-            if value.put_id == put.put_id and value.write[1:] == write:
-                self._env.counters.retries_found += 1
-                return CreatedVersion(value.dot, value.clock, held)
-        return None
+        value = earlier_attempt(put, record_of(held))
+        if value is None:
+            return None
+        self._env.counters.retries_found += 1
+        return CreatedVersion(value.dot, value.clock, held)
 
     def _build_version(
         self,
@@ -494,15 +497,7 @@ class VersionWriter:
         wall = self._env.wall
         dot = self._next_dot(own, record, context)
         lww = table.resolution == Resolution.LWW
-        if lww:
-            seen_clock = context_clock(context) if context else 0
-            room = 0 if put.after else TOUCHES_UNSEEN_MAX
-            self._tick_lww(highest_clock(record) if record else 0, seen_clock, room)
-            # A touch or a possible duplicate gets the lowest timestamp that wins over the writes
-            # before it, so that any write that has followed those still wins.
-            clock = max(put.after, seen_clock) + 1 if put.after else self.clock.last
-        else:
-            clock = self.plain_clock.tick(wall)
+        clock = self._lww_timestamp(record, context, put) if lww else self.plain_clock.tick(wall)
         expiry = wall + ttl if ttl and not put.is_delete else 0
         encoded = pack_value(
             dot, clock, expiry, put.put_id, put.is_delete, put.content_type, put.value
@@ -513,7 +508,23 @@ class VersionWriter:
             new_record = self._with_siblings(record, context, encoded)
             if head_of(new_record)[4] > 1:
                 self._check_size(record, new_record, table)
-        return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))
+        copy = encode_stored_record(dot, put.partition_key, new_record)
+        version = CreatedVersion(dot, clock, copy)
+        if new_record is record:
+            version.remember_write(put)  # A later value has won, and is replicated instead.
+        return version
+
+    def _lww_timestamp(self, record: bytes, context: bytes, put: PutRequest) -> int:
+        """Return the timestamp of a write to a last-write-wins table. Raises ``NotWritten``."""
+        seen = context_clock(context) if context else 0
+        self._tick_lww(highest_clock(record) if record else 0, seen, DELETE_STEP + 1)
+        if put.is_delete and put.context_length and not put.is_conditional:
+            return seen + DELETE_STEP
+        if put.after:
+            # A touch or a possible duplicate gets the lowest timestamp that wins over the writes
+            # before it, so that any write that has followed those still wins.
+            return max(put.after, seen + DELETE_STEP if put.context_length else seen) + 1
+        return self.clock.last
 
     def _touch(
         self, record: bytes, own: bytes, read: bytes, ttl: int, put: PutRequest
@@ -805,6 +816,18 @@ class VersionWriter:
                 )
         except OSError as error:
             raise _no_new_id(error) from error
+
+
+def earlier_attempt(put: PutRequest, record: bytes) -> Value | None:
+    """Return the value in a record that an earlier attempt of a put has written, if any."""
+    if put.put_id == NO_PUT_ID:
+        return None
+    write = (put.is_delete, put.content_type, put.value)
+    for encoded in split_values(record):
+        value = Value(encoded)
+        if value.put_id == put.put_id and value.write[1:] == write:
+            return value
+    return None
 
 
 def _no_new_id(error: OSError) -> NotWritten:

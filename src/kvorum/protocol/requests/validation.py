@@ -144,6 +144,14 @@ def is_outdated(put: PutRequest, key: bytes, record: bytes) -> bool:
     return Value(split_values(record)[0]).put_id != put.put_id
 
 
+def is_gone(put: PutRequest, record: bytes) -> bool:
+    """Return whether a key has no record anymore, although the put's valid context has seen one.
+
+    The tombstone of a delete with a context has an old timestamp, so it can be reaped at once.
+    """
+    return not record and context_clock(put.context) > 0
+
+
 def has_changed_fields(put: PutRequest, key: bytes, record: bytes, wall: int) -> bool:
     """Return whether a field of a conditional change was written or removed since it was read.
 

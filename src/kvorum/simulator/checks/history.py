@@ -617,7 +617,7 @@ class History(OutcomeObserver):
         world.expiry.check_new_value(process, version)
         if not history.lww:
             self._record_causal_past(process, history, version, old, record)
-        elif version.order < history.reaped_order:
+        elif version.order < history.reaped_order and not write.can_lose:
             world.fail_unless(
                 world.expiry.uncorrectable_clocks,
                 write.name,

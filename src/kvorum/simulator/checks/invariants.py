@@ -69,7 +69,7 @@ Each failure message begins with the name of its checker:
 - ``merge``: merging violates an algebraic law (``replicas/merge_laws.py``).
 
 ``requests/write_order.py`` reports ``reordered`` and ``not replaced`` if writes take effect out of
-order.
+order, and ``deleted unseen`` if a delete removes more than its context.
 
 Other modules check features that only some plans use:
 
@@ -82,8 +82,8 @@ Other modules check features that only some plans use:
 - Consumers: ``follow`` (``workloads/follow.py`` and ``readers/lost_deliveries.py``).
 - Users: ``let in``, ``locked out``, ``impostor``, ``users differ``, ``repeated key`` and
   ``fragile revocation`` (``requests/authorization.py``).
-- Reads: ``unseen`` (``requests/read_your_writes.py``) and ``range differs``
-  (``readers/ranges.py``).
+- Reads: ``unseen`` and ``own write missed`` (``requests/read_your_writes.py``), and
+  ``range differs`` (``readers/ranges.py``).
 
 For every kind of table, ``refused visible`` (``requests/refused_writes.py``) reports a stored write
 that its client saw refused, and ``miscounted`` (``requests/request_counts.py``) reports request
@@ -171,14 +171,14 @@ class InvariantChecker:
         write = self._history.writes[put_id]
         context = payload[PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count :]
         version = self._acknowledged_version(process, write, context)
-        if version is None:
+        if version is None and not self._has_lost(write, context):
             self._world.fail(f"hollow ack: {write.text} was acknowledged but never stored")
             return
         acks = [
             unpack_ack(payload, PUT_OK_HEAD_BYTES + ACK_BYTES * index) for index in range(ack_count)
         ]
         self._check_ack_counts(process.machine, write, acks)
-        if write.table.name in self.drop_begun:
+        if version is None or write.table.name in self.drop_begun:
             return
         for member, level, _ in acks:
             machine = self._world.all_machines[member]
@@ -186,6 +186,15 @@ class InvariantChecker:
             if self._record_handed_off_copies(write, version, machine):
                 continue
             self._record_copy(write, version, machine, level)
+
+    def _has_lost(self, delete: Write, context: bytes) -> bool:
+        """Return whether a delete had nothing to store, because its key has a later version."""
+        return delete.can_lose and any(
+            version.order[0] >= context_clock(context)
+            for other in self._history.writes.values()
+            if other.name == delete.name
+            for version in other.versions
+        )
 
     def _acknowledged_version(
         self, coordinator: "Process", write: Write, context: bytes
@@ -338,7 +347,10 @@ class InvariantChecker:
     def check_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
         if history is None or not write.versions:
-            self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
+            if self._has_lost(write, stored.context):
+                self._history.order.on_acknowledged(write, stored)
+            else:
+                self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
             return
         history.acked.append(write)
         is_synced = write.durability >= Durability.QUORUM and self._is_majority(write.w)

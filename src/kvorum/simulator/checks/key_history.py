@@ -102,6 +102,11 @@ class Write:
     # Whether a majority of the owners has acknowledged it, with at least the default durability.
     is_firm: bool = False
 
+    @property
+    def can_lose(self) -> bool:
+        """Whether this is a last-write-wins delete that leaves a value which it has not seen."""
+        return self.table.lww and self.tombstone and bool(self.context)
+
     def precedes(self, other: "Write") -> bool:
         """Return whether this write was acknowledged before ``other`` began."""
         return 0 <= self.acked_at <= other.sent_at

@@ -44,6 +44,11 @@ class Register:
         # Pairs of a write and the touch that has certainly given it another expiry.
         self.touched = []
 
+    def _goes_by_time(self, write):
+        """A delete with a context removes only what it has seen, unless an update has sent it."""
+        is_limited = write.value is None and write.replaces is not CURRENT and not write.may_move
+        return self.is_lww and not is_limited
+
     def _must_replace(self, later, write):
         if later.original is write and (write, later) in self.touched:
             return True
@@ -51,7 +56,7 @@ class Register:
             return False
         if self.is_lww and later.value is not None and write.call.over_at <= later.call.began:
             return True
-        if self.is_lww and later.call.keeps_order_after(write.call):
+        if self._goes_by_time(later) and later.call.keeps_order_after(write.call):
             return True
         if later.replaces is CURRENT:
             return later.call.sees(write.call)
@@ -65,7 +70,7 @@ class Register:
             return False
         if later.original is not None:
             return later.original is write
-        if self.is_lww and not write.call.keeps_order_after(later.call):
+        if self._goes_by_time(later) and not write.call.keeps_order_after(later.call):
             return write.call.began <= later.call.over_at
         if later.replaces is CURRENT:
             return later.call.may_see(write.call)

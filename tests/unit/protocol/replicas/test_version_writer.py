@@ -14,7 +14,9 @@ from kvorum.model.records.record import REPEATABLE, head_of, highest_clock, lww_
 from kvorum.model.records.stored_record import local_dot_of, with_local_dot
 from kvorum.model.records.version_vector import COUNTER_MAX, DotSet, make_dot
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.replicas.version_writer import TOUCHES_UNSEEN_MAX, VERSION_VECTOR_SIZE_MAX
+from kvorum.protocol.replicas.version_writer import DELETE_STEP, VERSION_VECTOR_SIZE_MAX
+from kvorum.wire.client_frames import TOMBSTONE, PutRequest, put_frame
+from kvorum.wire.framing import LENGTH_BYTES
 from tests.support.fakes.replicas import (
     KEY,
     LWW,
@@ -93,11 +95,23 @@ def test_last_write_wins_timestamp_exceeds_those_of_the_record_and_the_context()
     assert replica.version.clock == wall
     replica.environment.wall -= 500
     create_version(replica, table=LWW)
-    assert replica.version.clock == wall + TOUCHES_UNSEEN_MAX + 1
+    assert replica.version.clock == wall + DELETE_STEP + 2
     ahead = context_of_dots(KEY, DotSet(), wall + 9_000)
     create_version(replica, ahead, LWW)
-    assert replica.version.clock == wall + TOUCHES_UNSEEN_MAX + 9_001
+    assert replica.version.clock == wall + 9_000 + DELETE_STEP + 2
     assert highest_clock(replica.version.record) == replica.version.clock
+
+
+def test_delete_that_has_lost_to_a_later_value_is_recognized_when_it_is_resent() -> None:
+    replica = OneReplica([], table=LWW)
+    _, context = replica.put(b"idle")
+    replica.put(b"active")
+    replica.put(b"", context, tombstone=True)
+    assert [one.data for one in visible_values(replica.version.record, 0)] == [b"active"]
+    frame = put_frame(
+        1, TOMBSTONE, TABLE_ID, PARTITION_KEY, b"", context, b"", b"", bytes(8), 0, 0, 0, 0, 0, 0, 0
+    )
+    assert replica.version.is_same_write(PutRequest(frame[LENGTH_BYTES:]))
 
 
 def test_context_with_timestamp_far_in_the_future_is_rejected() -> None:

@@ -3,7 +3,10 @@
 A write *precedes* another write of the same key if it was acknowledged before the other began.
 
 - ``reordered``: a write has replaced or hidden a write that it precedes.
-- ``not replaced``: a client's ``set`` or delete has left a preceding write of that client in place.
+- ``not replaced``: a client's ``set`` or delete has left a preceding write of that client in place,
+  or a delete with a context has left the value that it had seen.
+- ``deleted unseen``: a delete with a context has hidden a write that began after the context was
+  received. Like ``reordered``, this excepts writes that are closer together than the clocks.
 
 The first rule has one exception. A last-write-wins table orders writes by the nodes' clocks, so two
 writes must be further apart than those clocks, unless the earlier write is firm and the later write
@@ -11,7 +14,7 @@ has read the key's owners.
 
 The second rule holds if the read quorum intersects the earlier write's quorum, and no fault has
 destroyed or moved data. A write with ``retry=True`` is exempt, because its duplicate can remain as
-a sibling.
+a sibling. So is a duplicate with a later timestamp than the one that a delete has seen.
 """
 
 from collections import defaultdict
@@ -41,6 +44,10 @@ class WriteOrderChecker:
     def on_acknowledged(self, write: Write, stored: Stored[Any]) -> None:
         self._results[write] = stored
 
+    def acknowledged(self, name: str) -> list[tuple[Write, Stored[Any]]]:
+        """Return the acknowledged writes of a key, with their results."""
+        return [(one, self._results[one]) for one in self._writes[name] if one in self._results]
+
     def check_get(self, name: str, found: Found[Any]) -> None:
         writes = self._writes[name]
         clocks = {sibling.put_id: sibling.clock for sibling in found.siblings}
@@ -48,7 +55,14 @@ class WriteOrderChecker:
             if earlier.put_id not in clocks:
                 continue
             for later in writes:
-                if later not in self._results or not earlier.precedes(later):
+                if later not in self._results:
+                    continue
+                if earlier.can_lose and earlier is not later:
+                    self._check_spared(earlier, clocks[earlier.put_id], later)
+                if not earlier.precedes(later):
+                    continue
+                if later.can_lose:
+                    self._check_removed(earlier, clocks[earlier.put_id], later)
                     continue
                 if later.table.lww:
                     self._check_timestamps(earlier, clocks[earlier.put_id], later)
@@ -78,6 +92,28 @@ class WriteOrderChecker:
             later.name,
             f"reordered: {earlier.text} hides the later {later.text}",
         )
+
+    def _check_spared(self, delete: Write, clock: int, write: Write) -> None:
+        """Check a get that returned the tombstone of ``delete``. A later write must win over it."""
+        received_at = self._world.availability.past.received_at.get(delete.context, delete.sent_at)
+        is_hidden = clock > context_clock(self._results[write].context)
+        if is_hidden and write.sent_at >= received_at and not write.tombstone:
+            self._world.fail_unless(
+                self.of_clocks(received_at, write.sent_at),
+                write.name,
+                f"deleted unseen: {delete.text} hides {write.text}, which is not in its context",
+            )
+
+    def _check_removed(self, write: Write, clock: int, delete: Write) -> None:
+        """Check a get that returned ``write``. If ``delete`` has seen it, the delete must win."""
+        acknowledged = context_clock(self._results[write].context) if write in self._results else 0
+        is_seen = 0 < acknowledged <= context_clock(delete.context) and not write.tombstone
+        if is_seen and clock >= context_clock(self._results[delete].context):
+            self._world.fail_unless(
+                None,
+                write.name,
+                f"not replaced: {delete.text} has left {write.text}, which it had seen",
+            )
 
     def _check_replacement(self, earlier: Write, later: Write, found: Found[Any]) -> None:
         """Check a get that lacks ``later``. Unless it is stale, a third write must explain it."""
