@@ -24,6 +24,7 @@ from tests.simulation.mistakes import (
     atomic,
     consistent,
     due_index,
+    last_write_wins,
     network,
     outcomes,
     retries,
@@ -42,7 +43,7 @@ from tests.support.plans import draw_frozen_leader
 from tests.support.stored_plans.guards import assert_checker_catches
 
 # Importing these modules registers their mistakes.
-assert all((access, atomic, consistent, due_index, network, outcomes, retries))
+assert all((access, atomic, consistent, due_index, last_write_wins, network, outcomes, retries))
 
 
 @pytest.mark.long

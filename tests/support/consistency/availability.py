@@ -3,7 +3,9 @@
 That module says which nodes a call needs. They must be in its region, and must reach each other.
 
 A node with a new disk counts only if all owners are reachable. A read must include its client's own
-writes, so it also needs the reachable nodes that have taken one of them with too few owners.
+writes, so it also needs the reachable nodes that have taken one of them with too few owners. An
+update of a last-write-wins key needs them even if they are unreachable, until they have had
+time to hand the write over.
 """
 
 from collections.abc import Iterator
@@ -17,6 +19,7 @@ from tests.support.consistency.values import RECONNECT_US, REMOVALS, WRITES
 
 # A client may send a write to a node for this long after the node has become silent.
 NOTICE_US: Final = 2 * SECOND
+HANDOFF_US: Final = 5 * SECOND
 
 
 def wrong_failures(history: History) -> Iterator[str]:
@@ -73,16 +76,28 @@ def _has_lost_new_node(history: History, call: Call, side: frozenset[str]) -> bo
 
 def _holders_of_own_writes(history: History, call: Call) -> set[str]:
     """Return the reachable nodes with writes of a reader that only they can make visible."""
-    if call.kind in WRITES:
+    is_rewrite = call.kind == "update" and call.key.table == "lww"
+    if call.kind in WRITES and not is_rewrite:
         return set()
     holders = {
         node
         for write in history.calls
         if write.client == call.client and write.fallbacks and len(write.owners) < 2
         if write.end <= call.end and call.key in (write.key, write.key._replace(name=""))
+        if not (is_rewrite and _is_handed_over(history, write, call))
         for node in write.owners + write.fallbacks
     }
-    return holders & history.may_reach(call)
+    return holders if is_rewrite else holders & history.may_reach(call)
+
+
+def _is_handed_over(history: History, write: Call, call: Call) -> bool:
+    """Return whether the cluster has been without a fault for a while between two calls."""
+    outages = history.during(write.end, call.start)
+    ends = [*(outage.since for outage in outages[1:]), call.start]
+    return any(
+        not any(outage[1:]) and end - max(outage.since, write.end) > HANDOFF_US
+        for outage, end in zip(outages, ends, strict=True)
+    )
 
 
 def _is_enough(history: History, call: Call, side: frozenset[str], placement: Placement) -> bool:

@@ -6,6 +6,8 @@ A call *must see* a write that was acknowledged in its region before it began, i
 - The nodes that acknowledged it have been reachable for ``RECONNECT_US``, or for any time if the
   same client made the write.
 - The same client made the write, and no fault has begun or ended since.
+- The call is an update of a last-write-wins key, the same client made the write, and its nodes have
+  kept their disks.
 
 A firm write *replaces* the earlier writes that it must see. Of other writes, either may win, but a
 write never replaces one that began after it had ended, or that its own client made later.
@@ -190,6 +192,8 @@ class KeyRules:
         holders = set(write.owners + write.fallbacks)
         if any(write.start <= history.new_disks.get(node, -1) <= call.end for node in holders):
             return False
+        if is_own and self._is_lww and call.kind == "update" and write.fallbacks:
+            return True
         sides = history.sides(call, call.start - (0 if is_own else RECONNECT_US))
         if len(sides) != 1 or not holders <= sides[0]:
             return False

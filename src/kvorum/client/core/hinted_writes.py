@@ -9,20 +9,46 @@ there. If that node lacks a quorum, the read fails. If it does not respond, othe
 A write that has accepted an offer (``partial_reads.py``) binds reads like that only while its
 outage lasts. Its hints are delivered soon afterwards, and a later failure of its node is no reason
 to refuse a read.
+
+An ``update`` in a last-write-wins table would destroy a write that it has missed, so its get has a
+stricter rule, however long ago the write was. The result must have at least the timestamp of the
+write, or else be an exact read through the node that took it, as after a delete that was reaped.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Any, Final
 
+from xxhash import xxh3_128_digest
+
 from kvorum.client.core.node_connection import NodeConnection
-from kvorum.client.ops.requests import Get, Request
+from kvorum.client.ops.requests import Get, Put, Request, decode_found, decode_stored
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.causal_context import context_clock
 
 # Beyond these limits, a write is left to the nodes, which include it once they have reconnected.
 REMEMBERED_US: Final = 60_000_000
 KEYS_PER_TABLE_MAX: Final = 10_000
 # A node that has just been cut off needs less than this time to give up on the owners.
 PATIENCE_US: Final = 1_000_000
+# The number of last-write-wins records whose timestamps are remembered, at about 300 bytes each.
+TIMESTAMPS_MAX: Final = 100_000
+MISSES_OWN_WRITE: Final = (
+    "this client has written the key to fallback nodes, and that write has not reached the key's "
+    "owners yet, so the update would replace it unseen; nothing was written. Try again when the "
+    "nodes reach each other, or replace the value with set()"
+)
+
+
+def _record_id(request: Get[Any] | Put[Any]) -> bytes:
+    key = request.partition_key
+    return xxh3_128_digest(request.table_id + len(key).to_bytes(4, "big") + key + request.sort_key)
+
+
+def _is_responsive(connection: NodeConnection, now: int) -> bool:
+    is_silent = 0 < (connection.silent_since or connection.awaiting_since) < now - PATIENCE_US
+    return connection.ready and not (is_silent or connection.is_fenced)
 
 
 class HintedWrites:
@@ -33,12 +59,14 @@ class HintedWrites:
         # By table and key, oldest first: the node, until when the write is remembered, and whether
         # it has accepted an offer.
         self._holders: dict[str, dict[bytes, tuple[NodeConnection, int, bool]]] = {}
+        # For each last-write-wins record, oldest first: the node, and the timestamp of the write.
+        self.timestamps: OrderedDict[bytes, tuple[NodeConnection, int]] = OrderedDict()
 
     def is_active(self, now: int) -> bool:
         """Return whether any write is remembered."""
         if self._holders and now >= self._active_until:
             self._holders = {}
-        return len(self._holders) > 0
+        return len(self._holders) > 0 or len(self.timestamps) > 0
 
     def concerns(self, table: str) -> bool:
         """Return whether a listing must ask a particular node, as only a listing of keys can."""
@@ -52,14 +80,53 @@ class HintedWrites:
         if len(keys) > KEYS_PER_TABLE_MAX:
             del keys[next(iter(keys))]
 
+    def note_timestamp(
+        self, put: Request[Any], response: bytes, holder: NodeConnection | None
+    ) -> None:
+        """Note an acknowledged write. ``holder`` is None if enough owners have it."""
+        if not isinstance(put, Put) or put.resolution is not Resolution.LWW:
+            return
+        record, clock = _record_id(put), context_clock(decode_stored(response, b"").context)
+        earlier = self.timestamps.get(record)
+        if earlier is not None:
+            if clock < earlier[1]:
+                return
+            del self.timestamps[record]
+        if holder is not None:
+            self.timestamps[record] = holder, clock
+            if len(self.timestamps) > TIMESTAMPS_MAX:
+                self.timestamps.popitem(last=False)
+
+    def is_missed(
+        self, read: Request[Any], response: bytes, exact_at: NodeConnection | None
+    ) -> bool:
+        """Return whether the get of an update lacks a write.
+
+        ``exact_at`` is the node that has responded, or None if the read has lacked owners.
+        """
+        write = self._timestamp_for(read)
+        if write is None or (exact_at is not None and exact_at.member == write[0].member):
+            return False
+        return context_clock(decode_found(response).context) < write[1]
+
+    def _timestamp_for(self, read: Request[Any]) -> tuple[NodeConnection, int] | None:
+        if isinstance(read, Get) and read.is_for_update:
+            return self.timestamps.get(_record_id(read))
+        return None
+
     def holder_for(self, request: Request[Any], now: int) -> NodeConnection | None:
         """Return the node that has taken a write which a read must include, if there is one."""
         holder = self._write_for(request)
         if holder is None or now >= holder[1]:
             return None
-        connection = holder[0]
-        is_silent = 0 < (connection.silent_since or connection.awaiting_since) < now - PATIENCE_US
-        return connection if connection.ready and not (is_silent or connection.is_fenced) else None
+        return holder[0] if _is_responsive(holder[0], now) else None
+
+    def preferred_for(self, request: Request[Any], now: int) -> NodeConnection | None:
+        """Return the node to which a request should go first, if there is one."""
+        write = self._timestamp_for(request)
+        if write is not None and _is_responsive(write[0], now):
+            return write[0]
+        return self.holder_for(request, now)
 
     def _write_for(self, request: Request[Any]) -> tuple[NodeConnection, int, bool] | None:
         keys = self._holders.get(request.table)

@@ -356,7 +356,7 @@ class Routes:
             request.to_owner = chosen is not None and chosen.member in owners
             return chosen
         if self.hinted_writes.is_active(now):
-            holder = self.hinted_writes.holder_for(request, now)
+            holder = self.hinted_writes.preferred_for(request, now)
             if holder is not None and holder.member not in self.remote_members:
                 request.to_owner = holder.member in owners
                 return holder

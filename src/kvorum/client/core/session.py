@@ -23,6 +23,7 @@ from kvorum.base.durations import CLIENT_TIMEOUT
 from kvorum.base.overrides import override
 from kvorum.client.core.connection_pool import NEVER, STALL_THRESHOLD_US, IoAdapter
 from kvorum.client.core.doubtful_writes import Cancellation
+from kvorum.client.core.hinted_writes import MISSES_OWN_WRITE
 from kvorum.client.core.key_order import KeyOrder, connection_to_follow, must_wait, overtake
 from kvorum.client.core.late_responses import LateResponses
 from kvorum.client.core.metadata_refresh import TableNames, TopologyUpdates
@@ -75,6 +76,7 @@ from kvorum.errors import (
     KvorumError,
     OutcomeUnknown,
     Overloaded,
+    QuorumNotMet,
     Refused,
     UnknownTable,
     error_of,
@@ -626,6 +628,8 @@ class ClientSession(PendingRequests):
                     self.routes.slow.on_delay(connection, request.sent_at, self.io.now)
                 # Mark the request as done before unregistering it. If Ctrl-C struck between the two
                 # steps in the opposite order, the caller would wait forever.
+                if self.routes.hinted_writes.timestamps:
+                    self._check_own_write(request, connection, payload)
                 request.finish(result)
                 self._unregister_answered(request, connection)
                 return
@@ -638,9 +642,12 @@ class ClientSession(PendingRequests):
         routes = self.routes
         replicas = replica_count(payload)
         if request.is_write:
+            holder = None
             if payload[0] == PUT_OK and lacks_owners(payload):
                 holder = routes.ready_connection(coordinator_of(payload)) or connection
                 routes.hinted_writes.on_written(request, holder, self.io.now)
+            if holder is not None or routes.hinted_writes.timestamps:
+                routes.hinted_writes.note_timestamp(request, payload, holder)
             lacking = routes.n - replicas
             if lacking >= routes.own_writes.lowest_r:
                 routes.own_writes.on_written(request, connection, lacking, self.io.now)
@@ -649,6 +656,14 @@ class ClientSession(PendingRequests):
             routes.own_writes.note_read_quorum(request.table_id, replicas)
         if routes.hinted_writes.is_active(self.io.now) and not frame_flags(payload) & INEXACT:
             routes.hinted_writes.on_read(request, connection, self.io.now)
+
+    def _check_own_write(
+        self, request: Request[Any], connection: NodeConnection, payload: bytes
+    ) -> None:
+        """Turn the result of an update's get into an error if it lacks the client's own write."""
+        is_exact = not frame_flags(payload) & INEXACT
+        if self.routes.hinted_writes.is_missed(request, payload, connection if is_exact else None):
+            request.error = QuorumNotMet(MISSES_OWN_WRITE)
 
     def _on_other_response(self, connection: NodeConnection, payload: bytes) -> None:
         """Handle a response that is late, reports a failure, or is a control message."""
@@ -707,6 +722,8 @@ class ClientSession(PendingRequests):
             self._unregister_answered(request, connection)
         if message is not None:
             self._learn_from(request, connection, message)
+        else:
+            self._check_own_write(request, connection, payload)
         request.finish(result)
 
     def _learn_from(

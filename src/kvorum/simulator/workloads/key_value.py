@@ -40,7 +40,7 @@ from kvorum.model.quorum import Durability
 from kvorum.model.users import OWNER, key_of
 from kvorum.simulator.checks.availability.calls import Call, call_of
 from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
-from kvorum.simulator.checks.requests.read_your_writes import check_get_after
+from kvorum.simulator.checks.requests.read_your_writes import check_get_after, check_update
 from kvorum.simulator.plans.plan import FIRST_CLIENT, LISTING_KINDS, SECRET, PlannedWork, TablePlan
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.workloads.listing import SimulatedListing
@@ -185,6 +185,8 @@ class SimulatedClient(SimulatedIoAdapter):
             request = make_get_after(operation.table.name, key, sort_key, after, r, sloppy)
         else:
             request = make_get(operation.table.name, key, sort_key, r, sloppy)
+            if operation.kind == "update" and operation.table.lww:
+                request.for_update(0)
         request.target = target
         self._submit(operation, request)
 
@@ -363,6 +365,10 @@ class SimulatedClient(SimulatedIoAdapter):
             self.world.checks.check_get(
                 key, operation.table, operation.name, operation.started_at, found
             )
+            if operation.kind == "update" and operation.table.lww:
+                check_update(
+                    self.world, key, operation.name, self.name, operation.started_at, found
+                )
         self.contexts[operation.name] = found.context
         if operation.kind == "update":
             operation.kind = "merge"

@@ -1,6 +1,8 @@
-"""Checks read-your-writes: a get with ``after=`` must include the writes in that context.
+"""Checks read-your-writes, which holds for as long as any node still has the writes.
 
-This holds for as long as any node still has those writes.
+- A get with ``after=`` must include the writes in that context.
+- The get of an update in a last-write-wins table must include the writes of its client that
+  fallback nodes have acknowledged. ``invariants.py`` checks the writes that owners have.
 """
 
 from typing import TYPE_CHECKING
@@ -37,6 +39,26 @@ def check_get_after(
                 f"unseen: a get of {name} after {version.write.text} did not see that write on the "
                 f"replicas {found.replicas}, although {names[0]} has it",
             )
+
+
+def check_update(
+    world: "World", key: bytes, name: str, client: str, started_at: int, found: Found
+) -> None:
+    """Check that the get of a last-write-wins update includes its client's hinted writes."""
+    history = world.history.keys.get(key)
+    if history is None or name.partition("/")[0] in world.checks.drop_begun:
+        return
+    for write, stored in world.history.order.acknowledged(name):
+        is_hinted = stored.primaries_acked < min(stored.w, len(stored.acks))
+        if write.client != client or write.acked_at > started_at or not is_hinted:
+            continue
+        missing = _missing(history, started_at, stored.context, found.context)
+        coordinator = world.all_machines[stored.coordinator]
+        if any(
+            copy.alive and copy.version in missing and copy.machine is coordinator
+            for copy in write.copies
+        ):
+            world.fail(f"own write missed: an update of {name} has not seen {write.text}")
 
 
 def _missing(
