@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
-from threading import Thread
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +15,7 @@ from tests.support.alerts import RULES, run_promtool
 from tests.support.fakes.admin import idle_node, scraped_text
 from tests.support.manual_programs import manual, prepared, programs
 from tests.support.requirements import requires
+from tests.support.simultaneous_calls import call_together
 
 pytestmark = pytest.mark.long
 
@@ -30,23 +30,6 @@ def cluster(monkeypatch) -> Iterator[Cluster]:
         for name, module in {"time": cluster, "random": random.Random(1)}.items():
             monkeypatch.setitem(manual().claim.__globals__, name, module)
         yield cluster
-
-
-def run_together(functions) -> None:
-    errors = []
-
-    def run(function):
-        try:
-            function()
-        except Exception as error:
-            errors.append(error)
-
-    threads = [Thread(target=run, args=[function]) for function in functions]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert not errors
 
 
 def drain(cluster: Cluster, workers: int, jobs: int, backlog: int) -> SimpleNamespace:
@@ -71,7 +54,7 @@ def drain(cluster: Cluster, workers: int, jobs: int, backlog: int) -> SimpleName
     for table in tables:
         table.get("mail")  # Connect.
     began = cluster.now
-    run_together([partial(work, table) for table in tables])
+    call_together([partial(work, table) for table in tables])
     result.seconds = (cluster.now - began) / 1e6
     assert len(set(result.tasks)) == len(result.tasks) >= jobs
     return result
@@ -185,7 +168,7 @@ def test_no_program_raises_an_alert_under_concurrency(cluster, tmp_path):
         threads = [programs(client) for client in clients for _ in range(3)]
         before = scrape(cluster)
         for name in threads[0]:
-            run_together([partial(repeat, thread[name]) for thread in threads])
+            call_together([partial(repeat, thread[name]) for thread in threads])
         after = scrape(cluster)
     failures = {
         series: value - before.get(series, 0)

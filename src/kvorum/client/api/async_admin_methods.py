@@ -150,9 +150,10 @@ class AsyncStoreCalls(BaseClient):
         ``limits`` sets rate limits per second and per node, for all clients together, for example
         ``{"requests": 500, "bytes": 2_000_000}``.
 
-        The call also succeeds if the table already exists with the given settings, so an
-        application can make it at every start. Raises ``BadRequest`` if a setting is invalid or
-        differs from that of the existing table. Use ``set_table`` to change settings.
+        The call also succeeds if the table already exists with the given settings, whatever its
+        other settings are. Raises ``BadRequest`` if a given setting is invalid or differs from that
+        of the existing table. An application that makes this call at every start should therefore
+        give only ``resolution``, which never changes. Use ``set_table`` for the other settings.
         """
         return describe_tables(
             await self.runtime.run(control_requests.make_create_table(name, options, limits))
@@ -164,7 +165,8 @@ class AsyncStoreCalls(BaseClient):
         """Change the given settings of a table, and return its new description.
 
         The arguments are those of ``create_table``, except that ``resolution`` cannot be changed.
-        Settings that you omit keep their values. A rate limit of 0 removes that limit.
+        Settings that you omit keep their values. A rate limit of 0 removes that limit. Simultaneous
+        calls take effect one after another, provided that their nodes can reach each other.
 
         Raises ``UnknownTable`` if the table does not exist, and ``BadRequest`` for an invalid
         setting.

@@ -58,6 +58,8 @@ class _Change:
     on_no_majority: Callable[[list[int]], None]
     confirmed: set[int] = field(default_factory=set)
     vote: NameVote | None = None  # For a claim, which needs a majority of equal votes.
+    # The competing settings that the members have reported in their confirmations.
+    rivals: list[TableSettings] = field(default_factory=list)
 
     def lacks_voters(self, voters: TableVoters) -> bool:
         """Return whether the change needs a majority of the voters, and does not have it."""
@@ -114,6 +116,25 @@ class PendingChanges:
         needs = _Needs.REACHABLE_AND_VOTERS if needs_majority else _Needs.REACHABLE
         update, waiting = TablesUpdate(0, tables, users), dict.fromkeys(self._shared.peer_ids)
         change = _Change(update, needs, _State.STORING, waiting, on_confirmed, on_no_majority)
+        self._begin(client, change)
+        self._shared.when_durable.then(partial(self._on_durable, change))
+
+    def replicate_settings(
+        self,
+        client: ClientChannel,
+        tables: list[TableSettings],
+        limits: list[AclRegister],
+        conclude: Callable[[list[TableSettings], list[int]], None],
+    ) -> None:
+        """Like ``replicate``, for a change that may lose to a concurrent one on another node.
+
+        ``conclude`` ends the request. It receives the competing settings that members had when the
+        change reached them, and the members that did not confirm.
+        """
+        rivals: list[TableSettings] = []
+        end = partial(conclude, rivals)
+        update, waiting = TablesUpdate(0, tables, limits), dict.fromkeys(self._shared.peer_ids)
+        change = _Change(update, _Needs.REACHABLE, _State.STORING, waiting, end, end, rivals=rivals)
         self._begin(client, change)
         self._shared.when_durable.then(partial(self._on_durable, change))
 
@@ -277,6 +298,7 @@ class PendingChanges:
     ) -> None:
         if isinstance(result, TablesUpdated):
             self._learn(result.rivals)
+            change.rivals += result.rivals
             if change.vote is None or change.vote.count(member, result.vote):
                 change.waiting.pop(member, None)
                 change.confirmed.add(member)

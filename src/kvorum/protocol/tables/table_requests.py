@@ -3,15 +3,12 @@
 from collections.abc import Callable
 from functools import partial
 
-from msgspec.structs import replace
-
 from kvorum.errors import QuorumNotMet, UnknownTable
-from kvorum.model.tables import TableSettings
-from kvorum.model.users import AclRegister
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables import table_rules
 from kvorum.protocol.tables.table_service import Tables, cannot_tell
+from kvorum.protocol.tables.table_update import set_table
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message, OptionsRestore, TableDrop, TableList, TableQuery, TableSet
 
@@ -80,31 +77,17 @@ class TableRequests:
 
     def on_set(self, client: ClientChannel, update: TableSet) -> None:
         """Change the settings of a table."""
-        settings = table_rules.after_set(self._shared, update, self._tables.next_version)
-        limits = self._tables.new_limits(settings.id, update.limits)
-        self._change(client, update.request, settings, limits)
+        set_table(self._shared, self._tables, client, update)
 
     def on_restore(self, client: ClientChannel, restore: OptionsRestore) -> None:
         """Replace a table's extra options with those from a backup, even with unknown ones."""
-        settings = table_rules.after_restore(self._registry, restore, self._tables.next_version)
-        self._change(client, restore.request, settings, [])
-
-    def _change(
-        self, client: ClientChannel, request: int, table: TableSettings, limits: list[AclRegister]
-    ) -> None:
-        """Validate and store new settings and limits, and send them to all members."""
-        table_rules.check_settings(self._shared, table)
-        self._tables.check_writable()
-        current, changed = self._registry.by_id(table.id), [table]
-        if limits and current is not None and current == replace(table, version=current.version):
-            # Only the rate limits change, so do not create a new version of the table's settings. A
-            # new version could overwrite other clients' concurrent changes to the settings.
-            table, changed = current, []
-        else:
-            self._tables.adopt(table)
-        self._tables.learn([], limits)
-        respond = partial(self._tables.described, client, request, [table])
-        self._tables.changes.replicate(client, request, changed, limits, respond)
+        tables = self._tables
+        settings = table_rules.after_restore(self._registry, restore, tables.next_version)
+        table_rules.check_settings(self._shared, settings)
+        tables.check_writable()
+        tables.adopt(settings)
+        respond = partial(tables.described, client, restore.request, [settings])
+        tables.changes.replicate(client, restore.request, [settings], [], respond)
 
     def on_drop(self, client: ClientChannel, drop: TableDrop) -> None:
         tables, changes, request = self._tables, self._tables.changes, drop.request
