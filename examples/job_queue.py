@@ -47,8 +47,6 @@ if __name__ == "__main__":
         jobs = client.table("jobs", values=kvorum.JSON)
         submit(jobs, "welcome ann")
         submit(jobs, "welcome ben")
-        first, second = claim(jobs), claim(jobs)  # These could be two workers.
-        print(claim(jobs))
-        for job in (first, second):
+        while job := claim(jobs):  # Any number of workers can run this loop.
             print(job.value["task"])  # Do the work.
             jobs.delete("mail", sort_key=job.sort_key)

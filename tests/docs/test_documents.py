@@ -56,7 +56,6 @@ sessions of ann:    ['s1', 's2']
 after deleting ann: ['s3']
 """,
     "job_queue.py": """\
-None
 welcome ann
 welcome ben
 """,

@@ -32,7 +32,7 @@ TABLES: Final[dict[str, dict[str, Any]]] = {
     "limits": {"resolution": "atomic"},
     "scores": {"resolution": "lww"},
     "new-scores": {"resolution": "lww"},
-    "profiles": {"resolution": "lww", "r": 1},
+    "profiles": {"resolution": "lww"},
     "notes": {"resolution": "siblings"},
 }
 
@@ -87,7 +87,7 @@ def programs(client: kvorum.Client) -> Programs:
         session["page"] = number
 
     def extend_history(number: int) -> None:
-        orders.set(str(number % USERS), "book", sort_key=f"{number:012}")
+        page.add_order(orders, str(number % USERS), "book")
         list(orders.range(str(number % USERS), reverse=True, limit=2))
 
     def hold_lock(number: int) -> None:
@@ -100,7 +100,7 @@ def programs(client: kvorum.Client) -> Programs:
 
     def read_own_write(number: int) -> None:
         cookie = profiles.set(str(number % USERS), PROFILE).context_text
-        profiles.get(str(number % USERS), after=cookie)
+        profiles.get(str(number % USERS), r=1, after=cookie)
 
     def merge_notes(number: int) -> None:
         notes.put(str(number % USERS), [f"line {number % 7}"], context=None)
