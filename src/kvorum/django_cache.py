@@ -21,6 +21,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 import kvorum
 from kvorum.client.arguments import FOREVER
+from kvorum.client.inspection_results import TableDescription
 from kvorum.client.listing import Listing
 from kvorum.client.own_table import recreating_table
 from kvorum.client.sync_client import Client, Table
@@ -43,6 +44,8 @@ logger: Final = logging.getLogger("kvorum.cache")
 class _Connection(NamedTuple):
     client: Client
     table: Table
+    # Whether the table had a default time to live when this process connected.
+    has_default_ttl: bool
 
 
 # Django creates a backend for each thread and asyncio task, so they share their connections here.
@@ -98,19 +101,19 @@ class KvorumCache(BaseCache):
     def _connect(self) -> _Connection:
         client = kvorum.connect(self._location or None, **self._options)
         try:
-            self._create_table(client)
+            description = self._create_table(client)
         except BaseException:
             client.close()
             raise
-        return _Connection(client, client.table(self._name))
+        return _Connection(client, client.table(self._name), bool(description.ttl_seconds))
 
-    def _create_table(self, client: Client | None = None) -> None:
+    def _create_table(self, client: Client | None = None) -> TableDescription:
         client = client or self._connection.client
         try:
-            client.create_table(self._name, resolution="atomic", ttl_seconds=0)
+            return client.create_table(self._name, resolution="atomic")
         except BadRequest as error:
             raise ImproperlyConfigured(
-                "the kvorum cache needs its own atomic table without a default time to live, "
+                "the kvorum cache needs its own atomic table, "
                 f"so name another one in OPTIONS['table']: {error}"
             ) from error
 
@@ -125,11 +128,11 @@ class KvorumCache(BaseCache):
             return encoded[:KEY_BYTES_MAX] + hashlib.sha256(encoded).hexdigest().encode()
         return encoded
 
-    def _ttl_seconds(self, timeout: Any) -> float | None:
-        """Return the time to live: None for no expiry, and 0 if the entry must not be stored."""
+    def _ttl_seconds(self, timeout: Any) -> float:
+        """Return the time to live: FOREVER for no expiry, and 0 if the entry must not be stored."""
         if timeout is DEFAULT_TIMEOUT:
             timeout = self.default_timeout
-        return None if timeout is None else float(max(0, min(timeout, LONGEST_TTL_SECONDS)))
+        return FOREVER if timeout is None else float(max(0, min(timeout, LONGEST_TTL_SECONDS)))
 
     @recreating_table
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
@@ -203,13 +206,14 @@ class KvorumCache(BaseCache):
         ttl_seconds = self._ttl_seconds(timeout)
         if ttl_seconds == 0:
             return self.delete(key, version)
-        return self._table.touch(self._key(key, version), ttl_seconds or FOREVER) is not None
+        return self._table.touch(self._key(key, version), ttl_seconds) is not None
 
     @recreating_table
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Atomically add to a value and return the sum. The entry keeps its expiry time."""
         stored_key = self._key(key, version)
-        if _is_small_integer(delta):
+        # ``add`` would replace the entry's expiry with the table's default, if there is one.
+        if _is_small_integer(delta) and not self._connection.has_default_ttl:
             try:
                 total = self._table.add(stored_key, delta, at_least=INTEGER_OFFSET // 2).value
                 assert total is not None
@@ -231,14 +235,14 @@ class KvorumCache(BaseCache):
                 found = conflict.found
         raise ValueError(f"Key '{key}' not found")
 
-    def _seconds_until(self, expiry: datetime | None, stored_key: bytes) -> float | None:
+    def _seconds_until(self, expiry: datetime | None, stored_key: bytes) -> float:
         """Return the time until an expiry, on the clock of the key's leader.
 
         With this machine's clock, each ``incr`` would move the expiry by the difference between the
         clocks. The expiry of a new record under the same key reveals the leader's time.
         """
         if expiry is None:
-            return None
+            return FOREVER
         self._table.set(stored_key, b"", sort_key="clock", ttl_seconds=PROBE_TTL_SECONDS)
         probe_expiry = self._table.get(stored_key, sort_key="clock").expires_at
         if probe_expiry is None:  # The cache is being cleared.
@@ -269,7 +273,7 @@ class KvorumCache(BaseCache):
     @recreating_table
     def clear(self) -> None:
         """Delete all entries of the table, whatever their prefix and version."""
-        client, table = self._connection
+        client, table, _ = self._connection
         listing = Listing(self._name, b"")
         while not listing.done:
             table.delete_many(listing.read_page(client.runtime.run_page(listing.next_page())))
