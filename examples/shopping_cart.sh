@@ -43,7 +43,8 @@ seen=$(header X-Kvorum-Context)
 put '["book", "pen"]' "$seen"
 put '["book", "lamp"]' "$seen"
 
-curl --silent --include "$cart" >"$response"
+# Without this Accept header, siblings have status 409, so that no script takes them for a value.
+curl --silent --fail --include --header 'Accept: multipart/mixed' "$cart" >"$response"
 echo "the cart after two shoppers wrote at the same time: $(siblings | wc -l) siblings"
 siblings | sed 's/^/  /'
 

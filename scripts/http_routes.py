@@ -21,7 +21,8 @@ ERRORS_HEAD: Final = """\
 ## Errors
 
 Every error has the type `application/problem+json` (RFC 9457). Its `code` identifies the error,
-`detail` gives the cause, and `action` says what to do.
+`detail` gives the cause, and `action` says what to do. The only exception is status 409 for a
+read of [siblings](http.md#read-and-write), whose body has the siblings.
 
 | Status | Codes |
 | ---: | --- |"""
