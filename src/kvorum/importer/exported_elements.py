@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kvorum.client.api.crdt_types import EXACT_JSON
 from kvorum.client.arguments import JSON, content_type_bytes
 from kvorum.client.results import Found, live_versions
 from kvorum.errors import KvorumError
@@ -22,7 +23,13 @@ from kvorum.model.records.crdt_set_map import (
     pack_field,
     unpack_field,
 )
-from kvorum.model.records.element_json import canonical_json, json_of
+from kvorum.model.records.element_json import (
+    NumberParser,
+    canonical_json,
+    exact_number,
+    json_of,
+    parse_element,
+)
 
 
 class Element(NamedTuple):
@@ -92,13 +99,14 @@ def imported_elements(
         if stored is not None:
             return _stored_elements(kind, shown, stored)
         pairs: list[tuple[bytes | None, Any]]
+        document = parse_element(shown.decode())
         if kind == "map":
-            fields = msgspec.json.decode(shown, type=dict[str, Any])
+            fields = msgspec.convert(document, dict[str, Any])
             pairs = [(_name(name), value) for name, value in fields.items()]
         else:
-            pairs = [(None, value) for value in msgspec.json.decode(shown, type=list[Any])]
+            pairs = [(None, value) for value in msgspec.convert(document, list[Any])]
         if content_type in ("", JSON.content_type):
-            return [Element(name, JSON.encoded(value), b"") for name, value in pairs]
+            return [Element(name, EXACT_JSON.encoded(value), b"") for name, value in pairs]
         stored_type = content_type_bytes(content_type)
         return [Element(name, _bytes(value), stored_type) for name, value in pairs]
     except (KvorumError, RecursionError) as error:
@@ -114,7 +122,9 @@ def _stored_elements(kind: str, shown: bytes, stored: bytes) -> list[Element]:
         )
         for each in msgspec.json.decode(stored, type=list[_Stored])
     ]
-    if canonical_json(_shown(kind, elements)) != canonical_json(shown):
+    # In the exports of releases up to 0.9.0, only ``stored`` has all digits of a number.
+    forms = (canonical_json(_shown(kind, elements, number)) for number in (exact_number, float))
+    if canonical_json(shown) not in forms:
         raise ValueError(
             f"the fields {kind!r} and 'stored' have different elements. Change both, or remove "
             f"'stored' to import the elements of {kind!r} as JSON"
@@ -122,8 +132,8 @@ def _stored_elements(kind: str, shown: bytes, stored: bytes) -> list[Element]:
     return elements
 
 
-def _shown(kind: str, elements: list[Element]) -> bytes:
-    values = [json_of(each.data, bool(each.content_type)) for each in elements]
+def _shown(kind: str, elements: list[Element], number: NumberParser = exact_number) -> bytes:
+    values = [json_of(each.data, bool(each.content_type), number) for each in elements]
     if kind == "set":
         return msgspec.json.encode(values)
     names = [(each.name or b"").decode("utf-8", "replace") for each in elements]

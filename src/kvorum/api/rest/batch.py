@@ -53,7 +53,6 @@ from kvorum.client.api.crdt_types import document_of
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import USER_LIMITS
-from kvorum.model.records.element_json import exact_number
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
@@ -280,7 +279,7 @@ def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None
         _fill_problem(outcome, *nothing_found(found.known, found.fallback_read))
     elif found.resolution >= Resolution.SET:
         outcome.status = 200
-        outcome.elements = document_of(found, exact_number)
+        outcome.elements = document_of(found)
         if expiry := expiry_of(found):
             outcome.expires = time_text(expiry)
     elif len(found.values) == 1:

@@ -216,9 +216,8 @@ def elements_text(found: Found) -> str:
     """Return the elements of a set or map as JSON."""
     # Imported here because most tables do not need it.
     from kvorum.client.api.crdt_types import document_of
-    from kvorum.model.records.element_json import exact_number
 
-    text = msgspec.json.encode(document_of(found, exact_number))
+    text = msgspec.json.encode(document_of(found))
     return msgspec.json.format(text, indent=0).decode()
 
 

@@ -2,7 +2,8 @@
 
 from typing import Annotated
 
-from msgspec import to_builtins
+from msgspec import UNSET
+from msgspec.structs import asdict
 
 from kvorum.base.quantities import counted
 from kvorum.cli.data.key_commands import (
@@ -179,7 +180,7 @@ def _outcome_document(key: str, payload: bytes, topology: Topology) -> object:
     if payload[0] == PUT_OK:
         return stored_document(key, decode_stored(payload, b""), topology)
     if payload[0] == GET_OK:
-        found = to_builtins(found_document(key, decode_found(payload), topology))
-        return {"outcome": "ok", **found}
+        found = asdict(found_document(key, decode_found(payload), topology))
+        return {"outcome": "ok"} | {name: part for name, part in found.items() if part is not UNSET}
     outcome = "unknown" if payload[0] == UNKNOWN else "refused"
     return {"outcome": outcome, "message": decode_failure(payload)[1]}

@@ -20,7 +20,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic
 from typing import Final, TextIO
 
-from msgspec import to_builtins
+import msgspec
 
 from kvorum.base.operating_system import TERMINAL_DEVICE
 from kvorum.base.quantities import counted
@@ -194,7 +194,11 @@ def require_consent(
 
 def json_line(document: object) -> bytes:
     """Encode a document as one line of JSON, in UTF-8 regardless of the locale."""
-    text = json.dumps(document, ensure_ascii=False, default=to_builtins) + "\n"
+    try:
+        text = json.dumps(document, ensure_ascii=False, default=msgspec.to_builtins) + "\n"
+    except TypeError:
+        # Only msgspec can write the numbers of a set or map, which keep their text as ``Raw``.
+        return msgspec.json.format(msgspec.json.encode(document), indent=0) + b"\n"
     # A lone surrogate cannot be encoded as UTF-8. ``backslashreplace`` turns it into the same
     # escape sequence that JSON uses.
     return text.encode("utf-8", "backslashreplace")

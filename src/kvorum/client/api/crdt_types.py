@@ -74,7 +74,7 @@ from kvorum.model.records.crdt_set_map import (
     unpack_field,
     with_option,
 )
-from kvorum.model.records.element_json import NumberParser, json_of
+from kvorum.model.records.element_json import json_of
 from kvorum.wire.client_frames import NO_EXPIRY
 
 if TYPE_CHECKING:
@@ -486,18 +486,17 @@ def counter_change(amount: int) -> bytes:
     return b"%d" % integer
 
 
-def document_of(found: Found[bytes], number: NumberParser = float) -> Any:
-    """Return a set as a list, or a map as a dict, in a form that can be written as JSON."""
+def document_of(found: Found[bytes]) -> Any:
+    """Return a set as a list, or a map as a dict, which msgspec encodes without rounding."""
     versions = sorted(live_versions(found), key=WRITE_ORDER)
     if found.resolution is not Resolution.MAP:
         # Concurrent additions of one element leave a value each.
         elements = dict.fromkeys([(version.data, version.content_type) for version in versions])
-        return [json_of(data, bool(kind), number) for data, kind in elements]
+        return [json_of(data, bool(kind)) for data, kind in elements]
     document = {}
     for version in versions:
         name, data = unpack_field(version.data)
-        value = json_of(data, bool(version.content_type), number)
-        document[name.decode("utf-8", "replace")] = value
+        document[name.decode("utf-8", "replace")] = json_of(data, bool(version.content_type))
     return document
 
 

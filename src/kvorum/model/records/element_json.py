@@ -77,7 +77,7 @@ def _decoder(number: NumberParser) -> Callable[[bytes], Any]:
     return msgspec.json.Decoder(float_hook=number).decode
 
 
-def json_of(data: bytes, has_content_type: bool, number: NumberParser = float) -> Any:
+def json_of(data: bytes, has_content_type: bool, number: NumberParser = exact_number) -> Any:
     """Decode an element as JSON or text. Other bytes become ``{"base64": ...}``."""
     try:
         if has_content_type:

@@ -108,3 +108,29 @@ def test_amount_for_a_counter_is_not_rounded(client, terminal: Terminal) -> None
     for text in ("9007199254740993.0", "1e3"):
         assert terminal.run("add", "k", text, "-t", "counter") == 0
     assert client.counters("counter")["k"].read() == 9007199254740993 + 1000
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["get k", "get k --json", "trace get k --json", "range k", "range k --json", "export -"],
+)
+def test_commands_print_all_digits_of_a_number(client, terminal: Terminal, command: str) -> None:
+    client.maps("map", values=STORED)["k"]["total"] = b"12345678901234567.89"
+    assert terminal.run(*command.split(), "-t", "map") == 0
+    assert b'"total":12345678901234567.89' in terminal.stdout.replace(b" ", b"")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        '"map": {"total": 12345678901234567.89}',
+        # Release 0.9.0 has exported the map like this.
+        '"map": {"total": 1.2345678901234568e16},'
+        '"stored": [{"value": "12345678901234567.89", "name": "total"}]',
+    ],
+)
+def test_import_keeps_all_digits_of_a_number(client, terminal: Terminal, tmp_path, fields) -> None:
+    file = tmp_path / "rows.jsonl"
+    file.write_text(f'{{"key": "k", {fields}}}\n')
+    assert terminal.run("import", str(file), "-t", "map") == 0
+    assert shown(terminal, "map") == '{"total": 12345678901234567.89}'

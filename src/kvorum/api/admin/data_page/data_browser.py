@@ -25,7 +25,6 @@ from kvorum.client.results import oldest_first
 from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.element_json import exact_number
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.status.json_views import (
     context_from_text,
@@ -212,7 +211,7 @@ def _record_document(
     ]
     merges = resolution >= Resolution.SET
     if versions and resolution in (Resolution.SET, Resolution.MAP):
-        versions = [(versions[-1][0], msgspec.json.encode(document_of(found, exact_number)))]
+        versions = [(versions[-1][0], msgspec.json.encode(document_of(found)))]
     return BrowsedRecord(
         bytes_document(record.sort_key),
         context_text(found.context),

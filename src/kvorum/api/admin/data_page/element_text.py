@@ -23,12 +23,7 @@ from kvorum.model.records.crdt_set_map import (
     pack_field,
     unpack_field,
 )
-from kvorum.model.records.element_json import (
-    canonical_json,
-    exact_number,
-    json_of,
-    with_unique_names,
-)
+from kvorum.model.records.element_json import canonical_json, json_of, with_unique_names
 from kvorum.model.records.version_vector import DotSet
 
 Contents = dict[str, Raw] | list[Raw] | int  # A map, a set or a counter.
@@ -126,7 +121,7 @@ def _shown(data: bytes) -> bytes:
         data.decode()
         return msgspec.json.format(data, indent=-1)
     except ValueError:
-        return msgspec.json.encode(json_of(data, False, exact_number))
+        return msgspec.json.encode(json_of(data, False))
     except RecursionError:
         raise BadRequest("an element of this key is nested too deeply to be edited here") from None
 
