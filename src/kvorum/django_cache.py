@@ -20,6 +20,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 import kvorum
+from kvorum.base.terminal_text import escaped_line
 from kvorum.client.arguments import FOREVER
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.listing import Listing
@@ -233,7 +234,7 @@ class KvorumCache(BaseCache):
                 return value
             except Conflict as conflict:
                 found = conflict.found
-        raise ValueError(f"Key '{key}' not found")
+        raise ValueError(escaped_line(f"Key '{key}' not found"))
 
     def _seconds_until(self, expiry: datetime | None, stored_key: bytes) -> float:
         """Return the time until an expiry, on the clock of the key's leader.

@@ -60,4 +60,7 @@ def test_check_names_the_imports_of_a_planted_cycle(graph: grimp.ImportGraph, mo
 
 
 def test_errors_depend_on_no_other_layer(graph: grimp.ImportGraph) -> None:
-    assert graph.find_upstream_modules("kvorum.errors") == {"kvorum.base.overrides"}
+    assert graph.find_upstream_modules("kvorum.errors") == {
+        "kvorum.base.overrides",
+        "kvorum.base.terminal_text",
+    }

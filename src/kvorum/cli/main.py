@@ -102,13 +102,13 @@ def _show_version() -> None:
     from kvorum.base.build_info import SOFTWARE
     from kvorum.base.libraries import ACTIVE
 
-    text = SOFTWARE
+    write_line(sys.stdout, SOFTWARE)
     if ACTIVE.problem:
-        text += (
-            f"\nThe compiled extension modules are not used, because {ACTIVE.problem}. Run "
-            "`kvorum compile`."
+        write_line(
+            sys.stdout,
+            f"The compiled extension modules are not used, because {ACTIVE.problem}. Run "
+            "`kvorum compile`.",
         )
-    write_line(sys.stdout, text)
 
 
 def _unset_blank_variables() -> None:

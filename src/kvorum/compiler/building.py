@@ -19,6 +19,7 @@ from typing import Final
 
 from kvorum.base.libraries import DIRECTORY
 from kvorum.base.operating_system import INSTALL_COMPILER, require_posix, usable_cores
+from kvorum.base.terminal_text import joined_lines
 from kvorum.compiler.modules import MYPY_VERSION
 from kvorum.errors import CommandFailed
 
@@ -63,7 +64,7 @@ def built_libraries(package: Path, progress: Progress, jobs: int | None = None) 
     """
     require_posix("Compiling kvorum")
     if missing := missing_tools():
-        raise CommandFailed("\n".join(["kvorum cannot be compiled here.", *missing]))
+        raise CommandFailed(joined_lines(["kvorum cannot be compiled here.", *missing]))
     with TemporaryDirectory(prefix="kvorum-compile-") as temporary:
         workspace = Path(temporary)
         ignored = shutil.ignore_patterns(DIRECTORY, "__pycache__", "*.so")
@@ -113,4 +114,4 @@ def _run(arguments: list[str], workspace: Path, progress: Progress, failure: str
             lines.append(f"The process was ended by signal {-code}.")
         if code == -signal.SIGKILL:
             lines.append("The machine may have run out of memory.")
-        raise CommandFailed("\n".join([f"{failure}:", *lines]))
+        raise CommandFailed(joined_lines([f"{failure}:", *lines]))

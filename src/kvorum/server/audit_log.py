@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from kvorum.base.terminal_text import escaped
 from kvorum.errors import SettingsInvalid
 
 # Every occurrence of these events is written to the audit log.
@@ -61,7 +62,8 @@ class AuditFile:
         moment = datetime.fromtimestamp(wall / 1_000_000, UTC).isoformat()
         line = {"timestamp": moment, "node": self._node, "event": event, **detail}
         try:
-            self._append(msgspec.json.encode(line) + b"\n")
+            # The encoder leaves Unicode's line separators as they are.
+            self._append(escaped(msgspec.json.encode(line).decode()).encode() + b"\n")
             self._is_failing = False
         except OSError as error:
             if not self._is_failing:  # Log the failure once, rather than for every lost line.

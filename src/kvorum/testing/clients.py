@@ -5,6 +5,7 @@ from threading import Event
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvorum.base.overrides import override
+from kvorum.base.terminal_text import escaped_line
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import is_connection_url
@@ -212,7 +213,7 @@ def trace_outcomes(cluster: "Cluster", io: SimulatedIoAdapter, batch: list[Any])
             cluster.scheduler.allow_idle(DELIVERY_ALLOWANCE_US)
         if request.done and request.partition_key:
             kind = type(request).__name__.lower()
-            key = request.partition_key.decode("utf-8", "backslashreplace")
+            key = escaped_line(request.partition_key.decode("utf-8", "backslashreplace"))
             error = request.error
             outcome = "ok" if error is None else f"{type(error).__name__}: {error}"
             cluster.record_step(

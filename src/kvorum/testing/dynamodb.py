@@ -14,7 +14,7 @@ import msgspec
 
 from kvorum.base.build_info import started_by
 from kvorum.base.overrides import override
-from kvorum.base.terminal_text import escaped
+from kvorum.base.terminal_text import escaped_message
 from kvorum.base.variables import variable
 from kvorum.client.net.addresses import Address
 from kvorum.dynamodb.emulator.trial import Result, Selection
@@ -189,10 +189,10 @@ class _Printer:
     """The ``Reporter`` of ``load``. Captured output needs neither JSON nor a progress line."""
 
     def line(self, text: str) -> None:
-        print(escaped(text))
+        print(escaped_message(text))
 
     def note(self, text: str) -> None:
-        print(escaped(text), file=sys.stderr)
+        print(escaped_message(text), file=sys.stderr)
 
     def json(self, document: object) -> None: ...
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pytest
 
+from kvorum.base.terminal_text import escaped_line
 from kvorum.testing.dynamodb_plugin import (
     LIBRARIES,
     NODE,
@@ -235,7 +236,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 def _line_of_report(explanation: dict[str, Any]) -> str:
     caller, count = explanation["caller"], explanation["count"]
     text = f"[{explanation['cause']}] {explanation['text']}" + f" ({count} times)" * (count > 1)
-    return f"{caller}: {text}" if caller else text
+    return escaped_line(f"{caller}: {text}" if caller else text)
 
 
 def _finding(explanation: dict[str, Any], labels: "RequestLabels") -> "Finding":

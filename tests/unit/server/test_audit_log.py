@@ -73,3 +73,13 @@ def test_unwritable_audit_file_prevents_startup_but_does_not_stop_a_running_node
     audit.write_dropped(0)
     dropped = json.loads((folder / "audit.json").read_text())
     assert (dropped["what"], dropped["user"], dropped["count"]) == ("change_asked", "shop", 1)
+
+
+def test_name_cannot_begin_a_line_of_the_audit_log(tmp_path: Path) -> None:
+    env = ServerEnvironment(Ring(some_topology(1, 1)), NodeConfig(), 1)
+    file, name = tmp_path / "audit.json", "имя\n\x85\u2028forged"
+    env.audit = AuditFile(file, "a")
+    env.report("change_asked", user="shop", what="TableDrop", subject=name)
+    (line,) = file.read_text(encoding="utf-8").splitlines()
+    assert "имя" in line
+    assert json.loads(line)["subject"] == name

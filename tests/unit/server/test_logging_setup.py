@@ -8,6 +8,8 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
+
 from tests.support.requirements import requires
 
 BEGIN = """
@@ -120,6 +122,15 @@ raise ValueError(text + "\nforged")
     text = stderr_of(code, as_json=False)
     assert all(line.isprintable() and not line.startswith("forged") for line in text.split("\n"))
     assert text.count(r"\x1b[2J\u009b\u202e") == 3
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_each_event_has_one_line_whatever_separators_a_name_contains(as_json: bool) -> None:
+    code = r"""
+for name in (f"a{separator}forged" for separator in "\n\r\v\x85\u2028"):
+    structlog.get_logger().warning("refused", name=name, names=[name], keys={name: 1})
+"""
+    assert len(stderr_of(code, as_json=as_json).splitlines()) == 5
 
 
 @requires("linux")

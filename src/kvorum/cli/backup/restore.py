@@ -18,6 +18,7 @@ from kvorum.backup.restoring.state import BackupState
 from kvorum.backup.saved_users import Keys, RestoredUsers, restore_users
 from kvorum.backup.stores.location import BackupPath
 from kvorum.base.quantities import counted
+from kvorum.base.terminal_text import joined_lines
 from kvorum.base.variables import variable
 from kvorum.cli.backup.location import KeyFile, open_location
 from kvorum.cli.backup.output import (
@@ -196,7 +197,7 @@ def _offering_choices(command: list[str], table: str | None) -> Iterator[None]:
                 for _, manifest in readable_manifests([state]):
                     words += ["--incomplete"] if shortfall_of(manifest, table) else []
             lines += [f"  {description}:", f"    {shlex.join([*command, '--at', *words])}"]
-        raise SettingsInvalid("\n".join(lines)) from None
+        raise SettingsInvalid(joined_lines(lines)) from None
 
 
 def _show_sorting(records: int) -> None:

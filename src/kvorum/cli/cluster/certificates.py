@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from kvorum.base.quantities import counted
+from kvorum.base.terminal_text import Multiline
 from kvorum.base.variables import SECURE_VARIABLE, variable
 from kvorum.cli.framework.common_options import utf8
 from kvorum.cli.framework.output import out
@@ -315,7 +316,7 @@ def ca(
     else:
         text = format_connection_url(_checked_addresses(address), b"".join(certificates))
     out.json({"ca": text})
-    out.line(text.rstrip())
+    out.line(Multiline(text.rstrip()))
 
 
 def _checked_addresses(address: str) -> str:

@@ -4,6 +4,7 @@ from typing import Annotated, Final
 
 from kvorum.base.durations import CURRENT_LAG
 from kvorum.base.quantities import lag_text
+from kvorum.base.terminal_text import joined_lines
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
@@ -40,10 +41,13 @@ def declare_lost(
     if not incomplete:
         _refuse_incomplete(topology, lost, survivors)
     warning = _loss_warning(topology, lost, survivors)
-    out.note(Styled(warning, YELLOW))
+    for line in warning:
+        out.note(Styled(line, YELLOW))
     question = f"Declare {regions_text(lost)} lost?"
     # With --json, the warning is not printed separately, so include it in the confirmation prompt.
-    require_consent(f"{warning}\n{question}" if out.as_json else question, yes, NOTHING_CHANGED)
+    require_consent(
+        joined_lines([*warning, question]) if out.as_json else question, yes, NOTHING_CHANGED
+    )
     return client.recover_topology(regions=regions)
 
 
@@ -58,7 +62,7 @@ def atomic_lag_note(region: Region) -> str:
     )
 
 
-def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) -> str:
+def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) -> list[str]:
     """Describe which writes are lost, and what happens to nodes that are still running."""
     names = regions_text(lost)
     lines = [
@@ -84,7 +88,7 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
         f"Any node in {names} that is still running, or starts again, is fenced as soon as it "
         "learns that its region was declared lost: it keeps its data, but refuses all requests."
     )
-    return "\n".join(lines)
+    return lines
 
 
 def _lag_warning(lost_names: str, survivor: Region) -> str:

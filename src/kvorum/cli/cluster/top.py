@@ -5,6 +5,7 @@ from math import ceil
 from time import monotonic, sleep, strftime
 from typing import Annotated, Final
 
+from kvorum.base.terminal_text import joined_lines
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.framework.output import BOLD, YELLOW, Styled, out
 from kvorum.client.sync_client import Client
@@ -56,8 +57,8 @@ def top(
             return
         report = _measure(client, seconds, limit)
     if not report.reported:
-        reasons = "".join(f"\n  {name}: {reason}" for name, reason in report.missing.items())
-        raise CommandFailed(f"no node reported its requests:{reasons}")
+        reasons = [f"  {name}: {reason}" for name, reason in report.missing.items()]
+        raise CommandFailed(joined_lines(["no node reported its requests:", *reasons]))
     _show(report, is_live=False)
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvorum.base.operating_system import reset_signals_after_fork
 from kvorum.base.overrides import override
-from kvorum.base.terminal_text import escaped_traceback
+from kvorum.base.terminal_text import Multiline, escaped_traceback
 from kvorum.cli.framework.output import out
 from kvorum.triggers.log import redirected_log
 from kvorum.triggers.targets.lambda_handler import runtime_variables
@@ -87,7 +87,7 @@ class _LogPrinter(logging.Handler):
     @override
     def emit(self, record: logging.LogRecord) -> None:
         message, line_end, traceback = self.format(record).partition("\n")
-        out.note(message + line_end + escaped_traceback(traceback))
+        out.note(Multiline(message + line_end + escaped_traceback(traceback)))
         out.json({"level": record.levelname.lower(), "message": self.format(record)})
 
 

@@ -24,7 +24,14 @@ import msgspec
 
 from kvorum.base.operating_system import TERMINAL_DEVICE
 from kvorum.base.quantities import counted
-from kvorum.base.terminal_text import escaped, escaped_bytes, escaped_line, escaped_value
+from kvorum.base.terminal_text import (
+    Multiline,
+    escaped,
+    escaped_bytes,
+    escaped_line,
+    escaped_message,
+    escaped_value,
+)
 from kvorum.base.text_encoding import cut_text
 from kvorum.cli.framework.stdio import (
     columns_of,
@@ -71,7 +78,7 @@ class Output:
             self._write(rendered_data(json_line(document)))
 
     def line(self, text: str = "") -> None:
-        """Print a line."""
+        """Print a line. Line feeds are escaped, unless the text is a ``Multiline``."""
         if not self.as_json:
             self.clear_progress()
             write_line(sys.stdout, text, _style_of(text))
@@ -80,8 +87,10 @@ class Output:
         """Print an explanation or warning to standard error."""
         if not self.as_json:
             self.clear_progress()
-            styled = text if isinstance(text, Styled) else Styled(without_secrets(text), DIM)
-            write_line(sys.stderr, styled, styled.style)
+            if isinstance(text, Styled):
+                write_line(sys.stderr, text, text.style)
+            else:
+                write_line(sys.stderr, without_secrets(text), DIM)
 
     def table(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
         """Print a table.
@@ -149,7 +158,9 @@ class Output:
     def value(self, data: bytes) -> None:
         """Print a value on its own line. It is exact, unless it goes to a real terminal."""
         if sys.stdout.isatty() and (text := escaped_value(data)).encode() != data:
-            self.line(Styled(text, YELLOW))
+            if not self.as_json:
+                self.clear_progress()
+                write_line(sys.stdout, Multiline(text), YELLOW)
         else:
             self.raw(data + b"\n")
 
@@ -186,7 +197,7 @@ def require_consent(
                 f"{nothing_done}: there is no terminal to ask for confirmation; add --yes to "
                 "proceed"
             )
-        sys.stderr.write(f"{escaped(question)} [y/N]: ")
+        sys.stderr.write(f"{escaped_message(question)} [y/N]: ")
         sys.stderr.flush()
         if answers.readline().strip().lower() not in ("y", "yes"):
             raise CommandFailed(nothing_done)

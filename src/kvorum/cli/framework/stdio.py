@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, TextIO
 
 from kvorum.base.operating_system import enable_terminal_styles
-from kvorum.base.terminal_text import escaped
+from kvorum.base.terminal_text import escaped, escaped_message
 from kvorum.errors import KvorumError
 
 COLUMNS: Final = 80  # The line width to use if the terminal's width is unknown.
@@ -85,8 +85,8 @@ def rendered_data(lines: bytes) -> bytes:
 
 
 def write_line(stream: TextIO, text: str, style: str = "") -> None:
-    """Escape, write and flush a line. Raises ``OutputLost``."""
-    write_rendered(stream, rendered(stream, text, style))
+    """Escape, write and flush a line, or the lines of a ``Multiline``. Raises ``OutputLost``."""
+    write_rendered(stream, rendered(stream, escaped_message(text), style))
 
 
 def write_rendered(stream: TextIO, text: str) -> None:

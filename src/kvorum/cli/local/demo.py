@@ -20,6 +20,7 @@ from tempfile import mkdtemp
 from typing import Annotated, Final
 
 from kvorum.base.retry import ProgressTimeout, retry_transient
+from kvorum.base.terminal_text import Multiline
 from kvorum.cli.framework.common_options import note_substitute_engine
 from kvorum.cli.framework.output import BOLD, GREEN, RED, Styled, out, shown
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
@@ -79,7 +80,8 @@ def demo(
             DemoScript(cluster, cities).run()
     except KvorumError as error:
         keep = True
-        raise CommandFailed(f"{error}\nThe nodes' data and logs are in {folder}") from error
+        message = Multiline(f"{error}\nThe nodes' data and logs are in {folder}")
+        raise CommandFailed(message) from error
     finally:
         if not keep:
             shutil.rmtree(folder, ignore_errors=True)

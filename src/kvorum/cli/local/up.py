@@ -345,4 +345,5 @@ def report_dead_node(node: NodeProcess) -> None:
     last = node.log_tail().rstrip().splitlines()[-3:]
     for line in last if code != -signal.SIGKILL else []:
         out.line(f"  {line}")
-    out.line(f"To restart it, run this in another terminal in this folder:\n  {node.command_line}")
+    out.line("To restart it, run this in another terminal in this folder:")
+    out.line(f"  {node.command_line}")

@@ -18,6 +18,7 @@ from typing import Annotated, Final, NamedTuple
 from kvorum.base.backoff import Backoff
 from kvorum.base.quantities import rough_duration_text
 from kvorum.base.retry import retry_transient
+from kvorum.base.terminal_text import joined_lines
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import read_address, read_topology
@@ -326,7 +327,7 @@ def _join_as_new_member(
         f"{copies:,} of {topology.ring_size * topology.n:,} partition replicas, which takes "
         f"{rough_duration_text(seconds)}"
     )
-    return answer.document, "\n".join([text, *lines, *([uneven] if uneven else [])])
+    return answer.document, joined_lines([text, *lines, *([uneven] if uneven else [])])
 
 
 def _identity_of(data: Path) -> Identity | None:

@@ -10,6 +10,7 @@ from kvorum.base.bounded_input import read_file
 from kvorum.base.fault_points import POINTS
 from kvorum.base.file_errors import using
 from kvorum.base.operating_system import usable_cores
+from kvorum.base.terminal_text import Multiline
 from kvorum.base.text_encoding import as_utf8
 from kvorum.base.thresholds import THRESHOLDS
 from kvorum.cli.framework.output import out
@@ -314,7 +315,7 @@ def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None
         plan = shrinker.plan
         result = run_plan(plan, keep_trace=trace)
         if output is None:
-            out.line(write_plan(plan, result.failures[0].splitlines()))
+            out.line(Multiline(write_plan(plan, result.failures[0].splitlines())))
     elif shrink:
         out.note("nothing to shrink, because the run did not fail")
     if output is not None:
@@ -359,7 +360,7 @@ def _accumulate_results(
 
 def _show_failure(result: Result, option: str) -> None:
     for failure in result.failures:
-        out.note(f"seed {result.seed}: {failure}")
+        out.note(Multiline(f"seed {result.seed}: {failure}"))
     out.note(f"replay it: kvorum simulate --seed {result.seed}{option} --trace")
     out.note(f"shrink it: kvorum simulate --seed {result.seed}{option} --shrink")
 
@@ -367,7 +368,7 @@ def _show_failure(result: Result, option: str) -> None:
 def _show_one(result: Result, trace: bool) -> None:
     out.json(_document(result))
     if trace:
-        out.line(result.text)
+        out.line(Multiline(result.text))
     out.line(f"seed {result.seed}: {result.plan}")
     out.line(
         f"{result.operations} operations, {sum(result.faults.values())} faults, "
@@ -375,7 +376,7 @@ def _show_one(result: Result, trace: bool) -> None:
     )
     _show_exemptions(result)
     for failure in result.failures:
-        out.line(failure)
+        out.line(Multiline(failure))
     if result.failures:
         raise CommandFailed(f"seed {result.seed} failed")
 

@@ -10,6 +10,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.base.overrides import override
+from kvorum.base.terminal_text import escaped_line
 from kvorum.client.core.observer import SessionObserver
 from kvorum.client.telemetry.operation_names import operation_name
 
@@ -45,7 +46,9 @@ def _log(level: int, message: str, *arguments: object) -> None:
         logger = _logger()
         # Without a handler, Python would print warnings to stderr.
         if logger.hasHandlers():
-            logger.log(level, message, *arguments, stacklevel=2)
+            # A reason can be a node's text, which may quote a name.
+            shown = [escaped_line(each) if isinstance(each, str) else each for each in arguments]
+            logger.log(level, message, *shown, stacklevel=2)
 
 
 class SessionLog(SessionObserver):

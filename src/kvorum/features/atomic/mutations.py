@@ -25,6 +25,7 @@ from collections.abc import Callable
 from decimal import Context, Decimal, DecimalException, Inexact, InvalidOperation
 from typing import Final, NamedTuple
 
+from kvorum.base.terminal_text import escaped_line
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, CONFLICT, TOO_LARGE
 from kvorum.model.binary import u64
 from kvorum.model.records.causal_context import (
@@ -122,7 +123,8 @@ def check_condition(put: PutRequest, key: bytes, record: bytes) -> None:
     context = put.payload[put.sort_end : put.value_at]
     if not context or context == context_of(key, record):
         return
-    name = put.partition_key.decode("utf-8", "replace")
+    # Without escapes, a line feed would reach the caller's log, and a zero byte would end the text.
+    name = escaped_line(put.partition_key.decode("utf-8", "replace"))
     if context == ABSENT:
         if is_alive(record):
             raise NotWritten(CONFLICT, f"key {name} already has a value; nothing was written")
