@@ -79,6 +79,7 @@ def test_update_succeeds_after_another_client_has_deleted_the_key(cluster):
 
 def test_set_stays_available_and_lets_updates_continue(cluster):
     points, hinted = write_on_the_small_side(cluster)
+    assert points.touch("missing", 60) is None
     cluster.kill("ab", at_once=True)
     points.set_many(dict.fromkeys(hinted, 200))
     assert {points.update(key, add_one).value for key in hinted} == {201}

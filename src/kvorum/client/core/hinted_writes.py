@@ -86,7 +86,10 @@ class HintedWrites:
         """Note an acknowledged write. ``holder`` is None if enough owners have it."""
         if not isinstance(put, Put) or put.resolution is not Resolution.LWW:
             return
-        record, clock = _record_id(put), context_clock(decode_stored(response, b"").context)
+        context = decode_stored(response, b"").context
+        if not context:
+            return  # A touch has found no value.
+        record, clock = _record_id(put), context_clock(context)
         earlier = self.timestamps.get(record)
         if earlier is not None:
             if clock < earlier[1]:

@@ -164,13 +164,14 @@ async def show_records(api: "Api", request: Request) -> HttpResponse:
 
 
 async def delete(api: "Api", request: Request) -> HttpResponse:
-    """Delete the versions of a key that the browser has read."""
+    """Delete the versions of a key that the browser has read, or reset a counter."""
     body: DeleteWish = request.body
     client = await api.cluster.client(request.credentials)
+    context = context_from_text(body.context)
     write = make_delete(
         table_name(body.table),
         decoded(body.key, body.encoding, "key"),
-        context_from_text(body.context),
+        None if api.resolution_of(body.table) is Resolution.COUNTER else context,
         decoded(body.sort_key, body.encoding, "sort_key"),
     )
     write.flags |= condition_flags(api, body.table, body.if_unchanged)

@@ -149,5 +149,6 @@ async function deleteRecord(view) {
   if (exists(current)) await sendWrite(view, path, { ...recordQuery(view), ...contextOf(current) });
   view.panel.replaceChildren();
   updateRecord(view, emptyRecord(view.record.sort_key));
-  showNotice(exists(current) ? `Deleted ${recordName(view)}.` : `${recordName(view)} was already gone.`);
+  const caveat = current.isUnchecked ? " A value that was written after this page read it can remain." : "";
+  showNotice(exists(current) ? `Deleted ${recordName(view)}.${caveat}` : `${recordName(view)} was already gone.`);
 }
