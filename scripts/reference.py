@@ -61,9 +61,9 @@ option. The following options are shared, and are not repeated below:
 - Commands that work on one key also accept `--sort-key KEY`, `--hex-key` and `--timeout SECONDS`.
 
 Messages, tables and logs show control characters as escapes, such as `\\x1b`, so that stored text
-cannot control your terminal. The values of `kvorum get`, exports and JSON are escaped only on a
-terminal, and are exact in a pipe or file. `kvorum get --raw` and the output of a trigger's handler
-are never escaped.
+cannot control your terminal or begin a line of its own. The values of `kvorum get`, exports and
+JSON are escaped only on a terminal, and are exact in a pipe or file. `kvorum get --raw` and the
+output of a trigger's handler are never escaped.
 """
 
 EXIT_CODES: Final = """\

@@ -16,7 +16,6 @@ from kvorum.errors import CommandFailed
 from kvorum.local.node_failure import NodeFailed
 from kvorum.testing import Cluster
 from tests.support import command_line
-from tests.support.feeds import existing_feed
 
 # The characters at which ``str.splitlines`` begins a line.
 SEPARATORS = "\n\r\v\f\x1c\x1d\x1e\x85\u2028\u2029"
@@ -94,16 +93,8 @@ def test_client_log_has_one_line_for_a_retry(client, caplog):
     assert_one_line(caplog.text)
 
 
-@pytest.mark.parametrize("anew", [False, True])
-@pytest.mark.parametrize("name", [NAME, "two words", "trigger/mail", "x" * 129])
-def test_new_feed_needs_a_valid_name(orders, name, anew):
-    with pytest.raises(kvorum.BadRequest, match="consumer name"):
-        list(orders.changes(name, anew=anew, timeout_seconds=0.1))
-    assert json.loads(command_line.kvorum("consumer", "list", "--json").out) == []
-
-
-def test_existing_feed_with_an_invalid_name_can_continue_and_be_dropped(client, orders):
-    assert len(list(existing_feed(client, orders, NAME, timeout_seconds=0.1))) == 1
+def test_name_of_a_feed_stays_on_its_line_in_every_command(orders):
+    assert len(list(orders.changes(NAME, timeout_seconds=0.1))) == 1
     assert not list(orders.changes(NAME, timeout_seconds=0.1))
     assert len(list(orders.changes(NAME, anew=True, timeout_seconds=0.1))) == 1
 

@@ -21,7 +21,6 @@ from kvorum.triggers.state.records import CHECKPOINTS, LegacyLetterRecords, Stat
 from kvorum.triggers.state_tables import prepare_table
 from tests.support.command_line import connect_commands_to
 from tests.support.command_line import kvorum as command
-from tests.support.feeds import existing_feed
 
 SECOND = 1_000_000
 
@@ -174,7 +173,7 @@ def test_dead_letter_is_superseded_by_the_retry_of_a_newer_one(jobs, letters):
 def test_migration_waits_for_the_old_lease_and_then_deletes_it(cluster, client, jobs, letters):
     jobs["a"] = 1
     jobs["a"] = 2
-    first, _ = existing_feed(client, jobs, "trigger/worker", timeout_seconds=1)
+    first, _ = jobs.changes(name="trigger/worker", timeout_seconds=1)
     client.create_table(DEAD_LETTERS, resolution="atomic")
     LegacyLetterRecords(client, "jobs", "worker").register()
     letters.add(Event(b"a", b"", str(first.index), (b"1",)), "failed")
