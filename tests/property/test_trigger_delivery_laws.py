@@ -28,6 +28,7 @@ class World(Target):
     """The log, the clock, the dead letters and the target of one trigger."""
 
     is_log = True
+    is_listing = False
     page_size = 7
 
     def __init__(self, keys, seed=0, error=ValueError, *, bad=(), call_seconds=0.01, value=b""):

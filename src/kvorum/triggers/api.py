@@ -42,6 +42,7 @@ def run_trigger(
 
     ``table`` comes from the blocking client, and its codec decodes the values. For a DynamoDB
     table, pass ``client.table("dynamodb.NAME")``. ``function`` may be a coroutine function.
+    A new trigger receives all existing keys, or for a DynamoDB table, the stream's stored records.
 
     - ``until_idle``: return as soon as no change is left, which is what a test needs. If the
       cluster is unavailable for three request timeouts, its error is raised.

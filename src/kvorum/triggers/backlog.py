@@ -26,7 +26,7 @@ from kvorum.triggers.sources.dynamodb_stream import (
     StreamPosition,
     iterator_request,
 )
-from kvorum.triggers.state.feed_position import FeedPayload
+from kvorum.triggers.state.feed_position import Progress, decode_payload
 from kvorum.triggers.state.migration import MIGRATED, legacy_feed_position, legacy_position_key
 from kvorum.triggers.state.queries import Steps, get, list_keys, run
 from kvorum.triggers.state.records import CHECKPOINTS, sort_key_of
@@ -166,18 +166,23 @@ def _payload(trigger: _Trigger) -> Steps[bytes]:
     return b"" if lease is None else lease.payload
 
 
-def _feed_position(trigger: _Trigger) -> Steps[list[int]]:
+def _feed_progress(trigger: _Trigger) -> Steps[Progress]:
     table, name, key, sort_key = trigger
     if not sort_key:
         found = yield from get(CONSUMERS, legacy_position_key(table, name))
-        return legacy_feed_position(table, name, found)
-    payload = FeedPayload.decode((yield from _payload(trigger)))
+        return Progress(legacy_feed_position(table, name, found))
+    payload, listed_until = decode_payload((yield from _payload(trigger)))
     found = yield from get(LEASES, key, sort_key_of(name, CHECKPOINTS, payload.checkpoint))
-    return payload.position(payload.base(found.value))
+    return Progress(payload.position(payload.base(found.value)), listed_until)
 
 
 def _measure_trigger(reader: LogReader, trigger: _Trigger, wall: int) -> Steps[LogReader]:
-    return (yield from _measure_feed(reader, (yield from _feed_position(trigger)), wall))
+    position, listed_until = yield from _feed_progress(trigger)
+    measured = yield from _measure_feed(reader, position, wall)
+    if listed_until is None:
+        return measured
+    # An unknown number of existing records comes before these changes.
+    return replace(measured, is_exact=False, lag_us=measured.lag_us or None)
 
 
 def _measure_feed(reader: LogReader, position: list[int], wall: int) -> Steps[LogReader]:

@@ -45,13 +45,13 @@ class Window:
         return entry in self._unfinished
 
     def fill(self, limit: int) -> bool:
-        """Read events if the window is empty. Returns False if the source has none."""
+        """Read events if the window is empty. Returns False if the source has none left."""
         if self._unfinished:
             self._read(1)  # A source saves its position when it is read.
             return True
         events = self._read(limit)
         self._add(map(Entry, events))
-        return bool(events)
+        return bool(events) or self._source.is_listing
 
     def extend(self) -> None:
         """Add the events that follow those in the window, unless the window is full."""

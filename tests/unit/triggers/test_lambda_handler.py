@@ -66,7 +66,7 @@ def test_field_that_contradicts_a_key_attribute_makes_a_dead_letter(client, jobs
     assert b"photos/a.jpg" in letter.event.values[0]
 
 
-def test_partial_failure_repeats_only_from_the_failed_record(client, jobs):
+def test_partial_failure_repeats_only_from_the_failed_record(cluster, client, jobs):
     seen = []
 
     def handle(record):
@@ -75,6 +75,7 @@ def test_partial_failure_repeats_only_from_the_failed_record(client, jobs):
 
     for number in range(5):
         jobs["job"] = number
+    cluster.sleep(1)  # Every replica then has all changes, so they arrive in one batch.
     assert run(jobs, powertools_handler(handle)) == TriggerResult(handled=4, dead_letters=1)
     assert seen == [0, 1, 2, 3, 4, *[2] * 5, 3, 4]
     (letter,) = DeadLetters(client, "jobs", "worker").all()

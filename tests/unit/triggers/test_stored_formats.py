@@ -1,14 +1,16 @@
 """Stored samples of leases, stream positions and dead letters, which must remain readable."""
 
 import msgspec
+import pytest
 
+import kvorum
 from kvorum.model.lease_record import LeaseRecord
 from kvorum.model.tables import DEAD_LETTERS
 from kvorum.triggers import DeadLetters
 from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import find_table
 from kvorum.triggers.sources.dynamodb_stream import ShardPosition, StreamPosition
-from kvorum.triggers.state.feed_position import FeedPayload
+from kvorum.triggers.state.feed_position import FeedPayload, decode_payload
 
 LEASE = (
     b'{"holder":"0a1b","description":"process 7 on a","ttl_us":10000000}\n'
@@ -52,3 +54,10 @@ def test_stored_feed_position_of_format_2_is_readable():
     payload = FeedPayload.decode(b'{"partitions":3,"checkpoint":"9.1","differences":{"1":2}}')
     checkpoint = bytes.fromhex("789c8b36d031d5b188050006a501ae")
     assert payload.position(payload.base(checkpoint)) == [0, 7, 8]
+
+
+def test_stored_listing_is_readable_and_is_not_taken_for_a_plain_position():
+    stored = b'{"listed_until":"AWs=","feed":{"partitions":2,"checkpoint":"","differences":{}}}'
+    assert decode_payload(stored) == (FeedPayload(2, "", {}), b"\x01k")
+    with pytest.raises(kvorum.BadRequest):
+        FeedPayload.decode(stored)  # Triggers of 0.9.0 read every payload in this way.

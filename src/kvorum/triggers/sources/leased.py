@@ -37,7 +37,7 @@ class LeasedSource(Source):
 
     @abstractmethod
     def _begin(self, at_latest: bool) -> None:
-        """Go to the oldest change that is stored, or past the latest one."""
+        """Start as a new trigger: with what is stored already, or past the latest change."""
 
     @abstractmethod
     def _resume(self) -> None:

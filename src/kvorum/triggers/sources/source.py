@@ -65,6 +65,11 @@ class Source(ABC):
     def read(self, limit: int) -> list[Event]:
         """Return the first unacknowledged events, waiting for at most about ``WAIT_US``."""
 
+    @property
+    def is_listing(self) -> bool:
+        """Whether existing keys are still being read, so that an empty ``read`` is not the end."""
+        return False
+
     @abstractmethod
     def read_ahead(self) -> None:
         """Fetch more events for ``read`` without waiting, although some are unacknowledged."""

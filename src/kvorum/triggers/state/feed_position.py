@@ -7,7 +7,7 @@ holder can write a checkpoint, but cannot make the lease refer to it.
 """
 
 import zlib
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -49,6 +49,32 @@ class FeedPayload(msgspec.Struct):
         return [index + self.differences.get(partition, 0) for partition, index in enumerate(base)]
 
 
+class ListingPayload(msgspec.Struct):
+    """The payload of the lease while a new trigger delivers the existing records.
+
+    The position is nested, so that a reader that knows no listings fails instead of skipping one.
+    """
+
+    listed_until: bytes  # The engine key of the last handled record, or empty at the start.
+    feed: FeedPayload  # The position from which the trigger continues after the listing.
+
+
+def decode_payload(payload: bytes) -> tuple[FeedPayload, bytes | None]:
+    """Return the position in a payload, and the progress of an unfinished listing, if any."""
+    try:
+        listing = msgspec.json.decode(payload, type=ListingPayload)
+    except msgspec.DecodeError:
+        return FeedPayload.decode(payload), None
+    return listing.feed, listing.listed_until
+
+
+class Progress(NamedTuple):
+    """What a trigger has handled."""
+
+    position: list[int]
+    listed_until: bytes | None = None  # As in ``ListingPayload``; None if no listing remains.
+
+
 class FeedPosition:
     """Loads and saves the position during one acquisition of the lease."""
 
@@ -59,13 +85,18 @@ class FeedPosition:
         self._base: list[int] = []
         self._checkpoints_written = 0
 
-    def load(self) -> list[int]:
-        payload = FeedPayload.decode(self._lease.payload)
+    def load(self) -> Progress:
+        payload, listed_until = decode_payload(self._lease.payload)
         self._base = payload.base(self._records.get(CHECKPOINTS, payload.checkpoint))
         self._checkpoint = payload.checkpoint
-        return payload.position(self._base)
+        return Progress(payload.position(self._base), listed_until)
 
-    def save(self, position: list[int]) -> None:
+    def clear(self) -> None:
+        """Discard the saved position. Raises ``LockLost`` as ``save`` does."""
+        if self._lease.payload:
+            self._lease.write(b"")
+
+    def save(self, position: list[int], listed_until: bytes | None = None) -> None:
         """Raises ``LockLost`` if another process has taken the lease."""
         if len(self._base) != len(position):
             self._checkpoint, self._base = "", [0] * len(position)
@@ -82,7 +113,10 @@ class FeedPosition:
             name = f"{self._lease.token}.{self._checkpoints_written}"
             self._records.set(CHECKPOINTS, name, zlib.compress(msgspec.json.encode(position)))
             self._checkpoint, self._base, differences = name, position, {}
-        payload = msgspec.json.encode(FeedPayload(len(position), self._checkpoint, differences))
+        feed = FeedPayload(len(position), self._checkpoint, differences)
+        payload = msgspec.json.encode(
+            feed if listed_until is None else ListingPayload(listed_until, feed)
+        )
         if payload != self._lease.payload:
             self._lease.write(payload)
         for name in outdated:

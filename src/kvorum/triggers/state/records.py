@@ -5,10 +5,10 @@ whose changes are delivered. Nodes delete that key when the table is dropped, an
 to the table's new id. Readers ignore fields that they do not know. These are the records, by table
 and sort key:
 
-- ``kvorum.leases``, ``NAME/``: A lease whose payload is the position, as JSON: ``FeedPayload`` in
-  ``triggers/state/feed_position.py`` for an atomic table, and ``StreamPosition`` in
-  ``triggers/sources/dynamodb_stream.py`` for a DynamoDB table. Other triggers use the lease of
-  their consumer.
+- ``kvorum.leases``, ``NAME/``: A lease whose payload is the position, as JSON: ``FeedPayload`` or
+  ``ListingPayload`` in ``triggers/state/feed_position.py`` for an atomic table, and
+  ``StreamPosition`` in ``triggers/sources/dynamodb_stream.py`` for a DynamoDB table. Other triggers
+  use the lease of their consumer.
 - ``kvorum.leases``, ``NAME#checkpoint/N``: The log indexes to which a ``FeedPayload`` refers, as a
   JSON list compressed with zlib.
 - ``kvorum.dead-letters``, ``NAME/LETTER``: A MessagePack map with ``failed_at_us``, ``error``,
