@@ -10,6 +10,7 @@ import pytest
 from kvorum.simulator.plans.plan import SECOND, PlannedFault, PlannedWork
 from kvorum.simulator.simulation import checker_of
 from tests.simulation.mistakes import api, waiting
+from tests.support.api_model.aged_tables import draw_aged_program
 from tests.support.api_model.encodings import BINARY, GRANTS
 from tests.support.api_model.simulated import run_program
 from tests.support.api_model.tours import plan_tour, plan_tour_in_partition
@@ -107,6 +108,19 @@ MISTAKES = (
         list(steps_together("lww", "set_value", "follow", "follow")),
         "no progress",
         is_long=True,
+    ),
+    *(
+        case(
+            mistake,
+            [replace(draw_aged_program(seed), faults=()) for seed in VARIANTS],
+            "stale copy",
+            is_long=True,
+        )
+        for mistake in (
+            api.new_trigger_starts_with_the_oldest_stored_change,
+            api.trigger_saves_its_position_before_the_listing,
+            api.interrupted_listing_starts_from_a_later_position,
+        )
     ),
 )
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.api_model import model
+from tests.support.api_model.aged_tables import draw_aged_program
 from tests.support.api_model.plans import draw_program
 from tests.support.api_model.simulated import UNJUDGED, run_program, run_seed
 from tests.support.seeds import first_seed
@@ -36,6 +37,12 @@ def test_programs_match_the_model(batch):
 @pytest.mark.parametrize("seed", [1010, 1155])
 def test_other_clients_may_overtake_the_later_threads_of_a_client_at_a_lock(seed):
     assert not run_seed(seed, types=["lww"], kinds=["work_under_lock"]).failures
+
+
+@pytest.mark.long
+def test_new_trigger_receives_all_keys_of_an_aged_table():
+    for seed in range(first_seed(), first_seed() + SEEDS_PER_BATCH):
+        assert not run_program(draw_aged_program(seed)).failures, f"draw_aged_program({seed})"
 
 
 def test_seed_determines_the_whole_run():

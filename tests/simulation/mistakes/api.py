@@ -12,6 +12,8 @@ from kvorum.errors import OutcomeUnknown
 from kvorum.features.atomic import mutations
 from kvorum.features.listing import gathered_pages
 from kvorum.model.records import crdt_set_map
+from kvorum.triggers.sources.older_records import OlderRecords
+from kvorum.triggers.state.feed_position import FeedPosition
 from tests.simulation.mistakes.waiting import node_keeps_no_line
 
 
@@ -84,3 +86,25 @@ def lock_has_no_queue(patch):
 
 def worker_repeats_a_slow_change_with_the_same_lease(patch):
     patch.setattr(Worker, "note_duration", lambda *arguments: None)
+
+
+def new_trigger_starts_with_the_oldest_stored_change(patch):
+    next_page = OlderRecords.next_page
+    patch.setattr(OlderRecords, "next_page", lambda records: next_page(records)[:0])
+
+
+def trigger_saves_its_position_before_the_listing(patch):
+    save = FeedPosition.save
+    patch.setattr(
+        FeedPosition, "save", lambda stored, position, listed_until=None: save(stored, position)
+    )
+
+
+def interrupted_listing_starts_from_a_later_position(patch):
+    save = FeedPosition.save
+
+    def only_after_the_listing(stored, position, listed_until=None):
+        if listed_until is None:
+            save(stored, position)
+
+    patch.setattr(FeedPosition, "save", only_after_the_listing)

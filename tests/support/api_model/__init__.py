@@ -10,6 +10,7 @@
   they pass.
 - ``simulated.py`` provides the simulated cluster, with ``threads.py`` and ``clients.py``.
 - ``waiting/`` judges how long calls take, and has the steps with crowds, stalls and deaths.
+- ``aged_tables.py`` starts a trigger on a table whose earlier changes are no longer stored.
 - ``real.py`` runs the same programs on a real node, also through ``interfaces/``.
 
 To add a call or a parameter, write a step for it. ``tests/simulation/api/test_parameters.py``

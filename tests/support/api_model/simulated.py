@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 from greenlet import getcurrent
 
+from kvorum.base.thresholds import lowered
 from kvorum.cli.backup.undo import command as undo_command
 from kvorum.cli.framework import common_options
 from kvorum.client.locks import renewal
@@ -29,6 +30,7 @@ from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.simulator.workloads.dynamodb_sdk import RETRIED, CallFailed, Sdk
+from tests.support.api_model import aged_tables
 from tests.support.api_model.calls.dynamodb import Rejected
 from tests.support.api_model.clients import ThreadedClient
 from tests.support.api_model.interfaces.client import InterfaceClient
@@ -119,6 +121,8 @@ class SimulatedProgram(Program):
         return any(self.world.availability.excuses(call, one) for call in calls for one in errors)
 
     def step_of(self, kind):
+        if kind == aged_tables.KIND:
+            return aged_tables.start_trigger_on_aged_table
         return partial(waiting.run_step, kind) if kind in waiting.KINDS else super().step_of(kind)
 
     def new_client(self, only=0):
@@ -247,6 +251,7 @@ def run_program(plan, keep_trace=False, until="", uses_commands=False):
     """
     trace = Trace(keep_trace)
     with ExitStack() as stack:
+        stack.enter_context(lowered(plan.thresholds))
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="kvorum-api-model-")))
         program = SimulatedProgram(plan, folder, trace, uses_commands=uses_commands)
         for one in program.patches():
@@ -282,6 +287,8 @@ def run_program(plan, keep_trace=False, until="", uses_commands=False):
 
 def draw_seed(seed, types=TYPES, waiting_kinds=(), kinds=None):
     """Return a seed's plan. With ``waiting_kinds``, it has steps of these kinds in any case."""
+    if aged_tables.is_aged_seed(seed) and "atomic" in types and not (waiting_kinds or kinds):
+        return aged_tables.draw_aged_program(seed)
     if not (waiting_kinds or waiting.is_waiting_seed(seed)):
         return draw_program(seed, types, kinds)
     plan = draw_program(seed, types, kinds, members=waiting.draw_members(seed))
