@@ -291,7 +291,7 @@ def test_webhook_is_signed_and_only_its_rejections_make_dead_letters(node, clien
     with webhook(respond) as url:
         options = ["--url", url, "--secret-file", str(tmp_path / "hook.key"), "--until-idle"]
         result = command("trigger", "crm", "--table", "users", "--nodes", node.address, *options)
-    assert result.code == 0
+    assert result.code == 1
     assert [(c["table"], c["key"], c["value"], c["deleted"]) for c in accepted] == [
         ("users", "ann", {"n": 1}, False)
     ]
@@ -517,14 +517,17 @@ def test_handler_runs_as_in_a_script_or_in_lambda_and_is_interrupted_at_its_time
         table.put_item(Item={"id": "a", "n": number})
     (tmp_path / "handlers.py").write_text(HANDLERS)
     options += ["--table", f"dynamodb.{function}", "--nodes", node.address, "--until-idle"]
-    output = subprocess.check_output(
+    result = subprocess.run(
         [*KVORUM, "trigger", "t", "--call", f"handlers:{function}", *options],
         cwd=tmp_path,
         env=os.environ | {"AWS_REGION": "eu-west-1"},
+        stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
+        check=False,
     )
-    assert [text for text in expected if text not in output] == [], output
+    assert result.returncode == (1 if function == "silence" else 0), result.stdout
+    assert [text for text in expected if text not in result.stdout] == [], result.stdout
 
 
 def test_command_starts_at_the_latest_change(client):

@@ -38,6 +38,11 @@ CHECKED_ELSEWHERE = {
     ],
     "aside restore": ["unit/cli/cluster/test_stale_copies.py:test_restore_fails_if_an_unreachable"],
     "dead-letters retry": ["unit/triggers/test_state.py:test_superseded_dead_letter_is_retried"],
+    "trigger": [
+        "unit/cli/data/test_trigger.py:test_run_until_idle_fails_if_a_change_becomes_a_dead_letter",
+        "unit/cli/data/test_trigger.py:test_signal_is_a_failure_only_for_a_run_until_idle",
+    ],
+    "watch": ["unit/cli/data/test_consumers.py:test_watch_fails_when_another_process_holds"],
 }
 NEVER_PARTIAL = {
     "makes one change, which succeeds, fails, or exits with 4 because its outcome is unknown": (
@@ -56,7 +61,7 @@ NEVER_PARTIAL = {
 OTHERS = (
     "up, dynamodb, dynamodb run, dynamodb check, demo, get, put, add, touch, keys, range, "
     "table create, table list, table show, table set, status, top, explain, trace get, trace put, "
-    "watch, trigger, consumer list, dead-letters list, backup list, backup keygen, init, serve, "
+    "consumer list, dead-letters list, backup list, backup keygen, init, serve, "
     "compile, settings, secure init, secure node, secure balancer, secure ca, secure rotate, "
     "user add, user list, user set, user key, plan, region list, inspect, "
     "aside list, clear-rollback, bench, bench-engine, simulate, evaluate"

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
 from kvorum.base.bounded_input import read_file
 from kvorum.base.file_errors import using
+from kvorum.base.quantities import counted
 from kvorum.base.text_encoding import MARKED_ENCODINGS, as_utf8, encoding_of
 from kvorum.cli.data.trigger_process import (
     flush_each_line,
@@ -155,7 +156,8 @@ def trigger(
     until_idle: Annotated[
         bool,
         "--until-idle",
-        "Exit when all pending changes have been handled. Fail if the cluster stays unavailable.",
+        "Exit when all pending changes have been handled. Fail if a change becomes a dead letter, "
+        "if the cluster stays unavailable, or if the trigger is stopped before the end.",
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -203,6 +205,23 @@ def trigger(
             result = runner.run(until_idle, policy)
     out.line(f"changes handled: {result.handled:,}; dead letters: {result.dead_letters:,}")
     out.json({"handled": result.handled, "dead_letters": result.dead_letters})
+    if until_idle:
+        _check_complete(table, name, result, stop.is_set())
+
+
+def _check_complete(table: str, name: str, result: TriggerResult, was_stopped: bool) -> None:
+    """Raise ``CommandFailed`` unless a run with ``--until-idle`` has handled every change."""
+    if result.dead_letters:
+        raise CommandFailed(
+            f"the trigger has failed to deliver {counted(result.dead_letters, 'change')}. See the "
+            f"errors with `kvorum dead-letters list --table {table} --name {name}`, fix their "
+            "cause, and then retry or discard the dead letters"
+        )
+    if was_stopped:
+        raise CommandFailed(
+            "the trigger was stopped before it was idle, so there may be changes that it has not "
+            "handled. Run it again to continue"
+        )
 
 
 def _target(options: TargetOptions) -> Callable[[Source], Target]:

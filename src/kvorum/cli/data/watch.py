@@ -20,7 +20,6 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.output import json_line, out, shown
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.api.crdt_types import document_of
-from kvorum.client.follow.iterator import holds_lease
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.results import oldest_first
 from kvorum.client.sync_client import Table
@@ -43,7 +42,10 @@ def watch(
         "For any other table, start by printing all keys.",
     ] = False,
     timeout: Annotated[
-        float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."
+        float | None,
+        "--timeout SECONDS",
+        "Exit when no change has arrived for this long. Fail if there may be more changes, "
+        "because of an outage or because another process is reading under the same name.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -100,11 +102,6 @@ def _print_latest_states(table: Table[bytes], name: str, anew: bool, timeout: fl
                 write(json_line(_state_document(change)))
             else:
                 write(_line(change.key, change.sort_key, _state_text(change)))
-        if not holds_lease(changes):
-            out.note(
-                f"another process is reading as the consumer {name!r}, so there may be changes "
-                "that were not printed here. If that process has died, try again in 30 seconds"
-            )
 
 
 def _values_of(change: LatestChange[bytes]) -> list[bytes]:

@@ -15,10 +15,10 @@ from typing import Any, Generic, NamedTuple, Self
 from kvorum.base.overrides import override
 from kvorum.client.arguments import V
 from kvorum.client.feed_lifecycle import AsyncLifecycle
-from kvorum.client.follow.async_worker import RETRYABLE, AsyncWorker, logger
+from kvorum.client.follow.async_worker import LEASE_US, RETRYABLE, AsyncWorker, logger
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.runtime.call_deadline import CallDeadline
-from kvorum.errors import KvorumError, LockLost
+from kvorum.errors import KvorumError, LockLost, LockTimeout
 
 
 class _Identity(NamedTuple):
@@ -42,6 +42,7 @@ class AsyncBatchReader(Generic[V]):
         self._batch: deque[LatestChange[V]] = deque()
         self._delivered: list[LatestChange[V]] = []  # The change that is being handled, if any.
         self._delivered_at = 0
+        self._has_held_lease = False
 
     @property
     def is_closed(self) -> bool:
@@ -99,29 +100,39 @@ class AsyncBatchReader(Generic[V]):
         if not self._batch:
             wait_us = None if worker.call is None else worker.call.timeout_left_us
             self._batch.extend(await worker.take(wait=wait_us))
+            self._has_held_lease |= worker.is_active
         if self.is_closed:
             return None
         if not self._batch:
-            self._check_not_stuck()
+            await self._check_end()
             return None
         self._delivered, self._delivered_at = [self._batch.popleft()], self.runtime.lease_now()
         return self._delivered[0]
 
-    def _check_not_stuck(self) -> None:
-        """Raise ``LockLost`` at the timeout if the successor is still repeating a slow change.
-
-        Only this worker knows that the change needs a longer lease, so short runs would repeat it
-        forever.
-        """
+    async def _check_end(self) -> None:
+        """Raise an error at the timeout if another worker has the lease, and changes may remain."""
         worker = self.worker
-        if worker.slow_key is not None and not worker.is_active:
+        if worker.is_active:
+            return
+        consumer = f"consumer {worker.name!r} of table {worker.table!r}"
+        # Only this worker knows that a slow change needs a longer lease, so short runs would repeat
+        # that change forever.
+        if worker.slow_key is not None:
             key = worker.slow_key[0].decode("utf-8", "backslashreplace")
             raise LockLost(
-                f"another worker has taken over consumer {worker.name!r} of table "
-                f"{worker.table!r}, because handling the key {key!r} took longer than the lease. "
-                "That worker repeats the change, and may fail in the same way. Increase "
-                "lease_seconds"
+                f"another worker has taken over {consumer}, because handling the key {key!r} took "
+                "longer than the lease. That worker repeats the change, and may fail in the same "
+                "way. Increase lease_seconds"
             )
+        consequence = (
+            "so there may be changes that were not delivered. If that worker has died, its lease "
+            f"ends by itself, by default after {LEASE_US // 1_000_000} seconds. Try again, or use "
+            "a timeout that is longer than the lease"
+        )
+        if not self._has_held_lease:
+            raise LockTimeout(f"another worker had {consumer} until the timeout, {consequence}")
+        if not await worker.has_nothing_left():
+            raise LockLost(f"another worker has taken over {consumer}, {consequence}")
 
     async def save_or_warn(self) -> None:
         """Release the lease. A failure is only logged, because it only repeats changes."""
@@ -217,8 +228,3 @@ class AsyncFollower(AsyncLifecycle, AsyncIterator[LatestChange[V]]):
         if kind is None:
             self._reader.acknowledge()
         await self.aclose()
-
-
-def holds_lease(follower: AsyncFollower[Any]) -> bool:
-    """Return whether an iterator is the active worker of its consumer."""
-    return follower._reader.worker.is_active

@@ -297,6 +297,14 @@ class Worker(Generic[V]):
             self._write_lease(b"")
             self._give_up_lease()
 
+    def has_nothing_left(self) -> bool:
+        """Return whether the consumer is known to have handled all changes. This needs no lease."""
+        answer = self._ask(1, 0, confirms_end=True)
+        if answer.candidates or answer.unread or answer.is_searching or answer.loss:
+            return False
+        lease = decode_lease(self._read_lease())
+        return lease is not None and not (lease.open_keys or lease.must_start_anew)
+
     def redeliver(self, keys: Iterable[tuple[Key, Key]]) -> None:
         """Have the current state of ``(key, sort_key)`` pairs delivered again, by any worker."""
         self.open(create=False)

@@ -41,6 +41,8 @@ class Copy:
         # When each count in ``_repeats`` began.
         self._counted_from = {}
         self._checked = set()
+        # The number of workers of ``follow()`` that have started, and of those that have ended.
+        self.workers_started = self.workers_ended = 0
 
     def note(self, c, change):
         """Record that a change was delivered, and return its record and contents."""
@@ -158,7 +160,22 @@ def watch_feed(c):
         copy.check_complete(c, began, c.now - FEED_DELAY_US)
 
 
-def _follow(c, copy, seconds=1.0, lease_seconds=30, slow_key=None):
+def _follow(c, copy, *options):
+    """Run a worker. It may lack the lease at its timeout only if another worker can have it."""
+    ended_before = copy.workers_ended
+    copy.workers_started += 1
+    try:
+        _work(c, copy, *options)
+    except (kvorum.LockTimeout, kvorum.LockLost):
+        has_rival = copy.workers_started - ended_before > 1
+        # A fault may have kept an earlier worker from releasing its lease.
+        if not (has_rival or c.program.excuse_after_fault(Exemption.INTERRUPTED_LOCK, 0)):
+            raise
+    finally:
+        copy.workers_ended += 1
+
+
+def _work(c, copy, seconds=1.0, lease_seconds=30, slow_key=None):
     table = c.open_elements() if c.table.resolution in CRDTS and c.chance(0.5) else c.open()
     end = c.now + WORK_US
     with table.follow(copy.name, timeout_seconds=seconds, lease_seconds=lease_seconds) as changes:
@@ -191,14 +208,8 @@ def follow(c):
     slow_key = random.choice((None, c.program.keys[0])) if copy.lease_seconds == 1 else None
     seconds = c.random.choice((0.3, 3))
     callers = [c, replace(c, client=c.program.other_client(c.client))][: c.random.randint(1, 2)]
-    # A worker may report that its timeout has passed while it was repeating the slow change.
-    with suppress(*[kvorum.LockLost] * bool(slow_key)):
-        c.program.together(
-            [
-                lambda one=one: _follow(one, copy, seconds, copy.lease_seconds, slow_key)
-                for one in callers
-            ]
-        )
+    options = seconds, copy.lease_seconds, slow_key
+    c.program.together([lambda one=one: _follow(one, copy, *options) for one in callers])
 
 
 def _trigger(c, copy, failing_key=None):

@@ -86,6 +86,10 @@ class CommandLine(Interface):
         result = self._run_command(*words, *arguments)
         # A retry that skips superseded letters fails, but still reports how many it has queued.
         is_partial = command == "dead-letters retry" and '"superseded"' in result.out
+        # So does a trigger with new dead letters, and it must not exit with 0.
+        if command == "trigger" and '"dead_letters"' in result.out:
+            is_partial = json.loads(result.out.splitlines()[-1])["dead_letters"] > 0
+            assert result.code == is_partial, result
         if (result.code not in (0, NOT_FOUND) and not is_partial) or "no table" in result.err:
             raise _error_of(result)(f"kvorum {words} {arguments}: {result.err}")
         return [json.loads(line) for line in result.out.splitlines()], result.code == 0

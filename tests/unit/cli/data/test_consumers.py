@@ -74,15 +74,16 @@ def test_watch_needs_a_name_unless_the_table_is_atomic(terminal: Terminal) -> No
     assert "Add --name" in terminal.stderr
 
 
-def test_watch_says_when_another_process_holds_the_consumer(
+def test_watch_fails_when_another_process_holds_the_consumer(
     cluster: Cluster, terminal: Terminal
 ) -> None:
     table = cluster.client().table("default")
     table.set("a", b"1")
     with table.follow("tail") as changes:
         next(changes)
-        assert watch(terminal) == []
-    assert_mentions(terminal.stderr, "another process", "'tail'")
+        assert terminal.run("watch", "--name", "tail", "--timeout", "1") == 1
+    assert terminal.stdout == b""
+    assert_mentions(terminal.stderr, "another worker", "'tail'")
 
 
 def test_list_and_status_show_an_exact_backlog(cluster: Cluster, terminal: Terminal) -> None:

@@ -12,12 +12,16 @@ from tests.support.command_line import kvorum as command
 from tests.support.mentions import assert_mentions
 
 HANDLERS = """
+import signal, time
 import kvorum
 UPPER = kvorum.Codec(str.encode, lambda data: data.decode().upper())
 def show(change):
     print(change.key, change.value)
 def fail(change):
     raise ValueError("broken")
+def terminate(change):
+    signal.raise_signal(signal.SIGTERM)
+    time.sleep(0.2)  # Another thread passes the signal on.
 """
 
 
@@ -41,6 +45,7 @@ def test_dead_letters_are_listed_retried_and_discarded(cluster):
     which = ["--table", "mails", "--name", "send"]
 
     failed = command(*trigger, "trigger_handlers:fail")
+    assert failed.code == 1
     heading, summary = failed.out.splitlines()
     assert_mentions(heading, "send", "mails", "at least once", "each key")
     assert summary == "changes handled: 0; dead letters: 2"
@@ -53,11 +58,40 @@ def test_dead_letters_are_listed_retried_and_discarded(cluster):
     assert "\tann\t\tqueued\tValueError: broken" in command("dead-letters", "list", *which).out
     retried = command(*trigger, "trigger_handlers:show", "--values", "trigger_handlers:UPPER")
     assert retried.out.splitlines()[1:] == ["ann HI", "changes handled: 1; dead letters: 0"]
+    assert retried.code == 0  # The remaining dead letter is from an earlier run.
 
     assert "nothing was discarded" in command("dead-letters", "discard", *which).err
     assert command("dead-letters", "discard", *which, "--yes").out == "discarded 1 dead letter\n"
     assert "has no dead letters" in command("dead-letters", "list", *which).err
     assert "no trigger named sned" in command("dead-letters", "list", *which[:3], "sned").err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("table", ["atomic", "lww"])
+def test_run_until_idle_fails_if_a_change_becomes_a_dead_letter(cluster, table):
+    with kvorum.connect() as client:
+        client.create_table(table, resolution=table)
+        client.table(table)["ann"] = b"hi"
+    trigger = ["trigger", "send", "-t", table, "--until-idle", "--call", "trigger_handlers:fail"]
+    result = command(*trigger, "--json")
+    assert result.code == 1
+    assert json.loads(result.out.splitlines()[-1]) == {"handled": 0, "dead_letters": 1}
+    assert_mentions(result.err, f"dead-letters list --table {table} --name send")
+    assert command(*trigger).code == 0
+    command("dead-letters", "retry", "--table", table, "--name", "send")
+    assert command(*trigger).code == 1
+
+
+@pytest.mark.parametrize(("options", "code"), [(["--until-idle"], 1), ([], 0)])
+def test_signal_is_a_failure_only_for_a_run_until_idle(cluster, options, code):
+    with kvorum.connect() as client:
+        client.create_table("letters", resolution="atomic")
+        client.table("letters").set_many({"ann": b"1", "ben": b"2"})
+    result = command(
+        "trigger", f"t{code}", "-t", "letters", "--call=trigger_handlers:terminate", *options
+    )
+    assert result.code == code
+    assert result.out.splitlines()[-1] == "changes handled: 1; dead letters: 0"
 
 
 @pytest.mark.parametrize(

@@ -374,6 +374,51 @@ def test_worker_that_times_out_during_the_repetition_of_its_slow_change_raises(
         assert list(slow) == []
 
 
+@pytest.mark.parametrize("seconds", [0, 1])
+def test_worker_that_never_gets_the_lease_raises_at_its_timeout_and_can_continue(
+    cluster: Cluster, client: Client, seconds: int
+) -> None:
+    table = client.table("items", values=TEXT)
+    table.set("a", "1")
+    dead = Worker(cluster.client("b").runtime, "items", "copy", TEXT, lease_us=5_000_000)
+    assert dead.take(wait=0)
+    with table.follow("copy", timeout_seconds=seconds) as changes:
+        with pytest.raises(kvorum.LockTimeout, match="'copy'"):
+            next(changes)
+        cluster.sleep(6)
+        assert [change.key for change in changes] == ["a"]
+
+
+def test_asyncio_worker_that_never_gets_the_lease_raises_at_its_timeout(client: Client) -> None:
+    async def read() -> list[object]:
+        async with kvorum.aconnect() as other:
+            changes = other.table("items").follow("copy", timeout_seconds=0.2)
+            return [change async for change in changes]
+
+    client.table("items").set("a", b"1")
+    with client.table("items").follow("copy") as active:
+        next(active)
+        with pytest.raises(kvorum.LockTimeout, match="'copy'"):
+            asyncio.run(read())
+    assert asyncio.run(read()) == []
+
+
+def test_worker_whose_lease_was_taken_raises_at_its_timeout_only_while_changes_remain(
+    cluster: Cluster, client: Client
+) -> None:
+    table = client.table("items", values=TEXT)
+    with table.follow("copy", lease_seconds=2, timeout_seconds=0) as first:
+        assert list(first) == []
+        cluster.sleep(3)
+        table.set("a", "1")
+        with table.follow("copy", timeout_seconds=0) as successor:
+            next(successor)
+            with pytest.raises(kvorum.LockLost, match="'copy'"):
+                next(first)
+            assert list(successor) == []
+            assert list(first) == []
+
+
 @pytest.mark.parametrize("node", "ab")
 def test_skip_existing_skips_the_writes_of_a_node_whose_clock_is_ahead(
     cluster: Cluster, client: Client, node: str
