@@ -350,6 +350,27 @@ def test_https_webhook_with_a_wrong_certificate_receives_nothing_and_counts_as_a
     assert requests == []
 
 
+@pytest.mark.parametrize("resolution", ["atomic", "set", "map"])
+def test_webhook_receives_all_digits_of_a_number(node, client, tmp_path, resolution):
+    name, amount, bodies = f"amounts-{resolution}", b"12345678901234567.89", []
+    raw = kvorum.Codec(bytes, bytes)
+    client.create_table(name, resolution=resolution)
+    if resolution == "atomic":
+        client.table(name)["ann"] = amount
+    elif resolution == "set":
+        client.sets(name, values=raw)["ann"].add(amount)
+    else:
+        client.maps(name, values=raw)["ann"]["amount"] = amount
+    (tmp_path / "hook.key").write_text(SECRET)
+    with webhook(lambda headers, body: bodies.append(body) or 204) as url:
+        options = ["--url", url, "--secret-file", str(tmp_path / "hook.key"), "--until-idle"]
+        result = command("trigger", "crm", "--table", name, "--nodes", node.address, *options)
+    assert result.code == 0
+    (body,) = bodies
+    assert amount in body
+    assert b'"%b"' % amount not in body
+
+
 def test_response_is_read_if_the_receiver_closes_before_the_body_is_sent(client):
     client.create_table("pages", resolution="atomic")
     source = source_for(client, "pages", "t", kvorum.TEXT, Start())

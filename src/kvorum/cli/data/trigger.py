@@ -46,7 +46,7 @@ from kvorum.triggers.targets.lambda_invoke import InvokedFunction, invoke_url
 from kvorum.triggers.targets.signature import signing_keys
 from kvorum.triggers.targets.target import Target
 from kvorum.triggers.targets.watchdog import WatchedTarget
-from kvorum.triggers.targets.webhook import WebhookTarget
+from kvorum.triggers.targets.webhook import EXACT_JSON, WebhookTarget
 
 CODECS: Final[dict[str, Codec[Any]]] = {"json": JSON, "text": TEXT, "bytes": BYTES}
 
@@ -182,7 +182,8 @@ def trigger(
         try:
             check_name(name)
             make_target = _target(target)
-            codec = _codec(values)
+            is_webhook = target.url and target.format != "lambda"
+            codec = EXACT_JSON if is_webhook and values == "json" else _codec(values)
         except BadRequest as error:
             raise SettingsInvalid(str(error)) from None
         is_batched = target.batch or target.url or target.format == "lambda"

@@ -738,7 +738,9 @@ class TableCalls(AnyTable[V]):
         - ``skip_existing``: a new consumer does not deliver the keys that already exist.
         - ``anew``: drop the consumer and create it again. This is required after a restore.
         - ``timeout_seconds``: end the iteration when no change has arrived for this long. If an
-          outage lasts that long, its error is raised. By default, the iterator waits and retries.
+          outage lasts that long, its error is raised. If another worker has the lease then, the
+          iterator raises ``LockTimeout``, or ``LockLost`` if it had the lease and changes remain.
+          By default, the iterator waits and retries.
         - ``lease_seconds``: only one worker of a name is active. Another one takes over this
           long after the active one has died. Handling a change must take less than half as long.
 

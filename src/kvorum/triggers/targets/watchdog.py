@@ -15,6 +15,7 @@ from typing import Final
 
 from kvorum.base.operating_system import main_thread_interrupter
 from kvorum.base.overrides import override
+from kvorum.base.terminal_text import Multiline
 from kvorum.triggers.event import Event
 from kvorum.triggers.targets.target import Target
 
@@ -98,7 +99,7 @@ class WatchedTarget(Target):
         others = f" and {len(call.events) - 1} more" if len(call.events) > 1 else ""
         # Despite its underscore, this is the documented way to get the stack of another thread.
         stack = traceback.format_stack(sys._current_frames()[call.thread], limit=5)  # noqa: SLF001
-        return (
+        return Multiline(
             f"the handler has not returned within {self._timeout_seconds:g} seconds for the change "
             f"of {call.events[0].describe()}{others}, and cannot be interrupted, so the trigger "
             "exits. The next process that runs this trigger will repeat the delivery. If the "

@@ -2,17 +2,21 @@
 
 import hashlib
 import http.client
+import json
 import time
 from base64 import b64encode
 from collections.abc import Sequence
 from datetime import UTC
 from email.utils import parsedate_to_datetime
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from kvorum.base.overrides import override
+from kvorum.client.arguments import JSON, Codec
 from kvorum.errors import Later
+from kvorum.model.records.element_json import exact_number
 from kvorum.triggers.event import Event
 from kvorum.triggers.sources.source import Source
 from kvorum.triggers.targets.http_endpoint import QUOTED_BYTES, UNAVAILABLE, HttpEndpoint, TargetUrl
@@ -20,6 +24,25 @@ from kvorum.triggers.targets.signature import signature_of
 from kvorum.triggers.targets.target import Rejected, Target, Unavailable
 
 RETRY_AFTER_SECONDS_MAX: Final = 3600  # A wrong header must not stop the trigger for days.
+
+
+class _Number:
+    """The text of a number, which a float would round. Unlike ``msgspec.Raw``, it fits in a set."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+def _encode_number(value: object) -> msgspec.Raw:
+    if not isinstance(value, _Number):
+        raise TypeError(f"a value of type {type(value).__name__} cannot be sent as JSON")
+    return exact_number(value.text)
+
+
+# The codec for values that a webhook receives as JSON.
+EXACT_JSON: Final[Codec[Any]] = Codec(
+    JSON.encode, partial(json.loads, parse_float=_Number), JSON.content_type
+)
 
 
 class WebhookTarget(Target):
@@ -35,7 +58,8 @@ class WebhookTarget(Target):
 
     @override
     def deliver(self, events: Sequence[Event]) -> None:
-        body = msgspec.json.encode([self._document_of(event) for event in events])
+        documents = [self._document_of(event) for event in events]
+        body = msgspec.json.encode(documents, enc_hook=_encode_number)
         message_id = "msg_" + hashlib.blake2b(body, digest_size=16).hexdigest()
         timestamp = str(int(time.time()))
         headers = {
