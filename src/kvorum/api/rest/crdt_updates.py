@@ -15,7 +15,7 @@ from kvorum.client.api.crdt_types import EXACT_JSON, map_change, set_change
 from kvorum.errors import KvorumError
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, REMOVE_EQUAL_JSON, with_option
-from kvorum.model.records.element_json import parse_element
+from kvorum.model.records.element_json import as_set_element, parse_element
 
 
 class Change(msgspec.Struct, forbid_unknown_fields=True):
@@ -75,7 +75,7 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
     """Encode the update in a JSON body. Raises ``HttpProblem`` if it is invalid.
 
     Values are encoded as Python clients encode them, so that whitespace and escape sequences do not
-    make an element different. Only numbers keep their text.
+    make an element different. Only the numbers in a map keep their text.
     """
     usage = USAGE_BY_RESOLUTION[resolution]
     try:
@@ -103,7 +103,7 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
             fields = {name: _parsed(value) for name, value in change.set.items()}
             encoded = map_change(EXACT_JSON, fields, remove)
         else:
-            elements = [_parsed(element) for element in change.add]
+            elements = [as_set_element(_parsed(element)) for element in change.add]
             encoded = set_change(EXACT_JSON, elements, remove)
             if remove:
                 encoded = with_option(encoded, REMOVE_EQUAL_JSON)

@@ -38,7 +38,12 @@ from kvorum.model.records.crdt_set_map import (
     unpack_field,
     with_option,
 )
-from kvorum.model.records.element_json import canonical_json, parse_element, rounded_json
+from kvorum.model.records.element_json import (
+    as_set_element,
+    canonical_json,
+    parse_element,
+    rounded_json,
+)
 from kvorum.status.json_views import stored_document, text_document
 
 SEVERAL_KEYS: Final = "To delete several keys, use --prefix or --stdin"
@@ -137,7 +142,10 @@ def add_elements(
     else:
         # Treat the elements as members of a set. If the table does not hold sets, the node rejects
         # the request.
-        members = [_element_to_add(text) for text in add]
+        try:
+            members = [as_set_element(_element_to_add(text)) for text in add]
+        except ValueError as error:
+            raise BadParameter(f"nothing was added, because {error}") from None
         sets = client.sets(table, values=EXACT_JSON)
         stored = sets[keys].change(members, ttl_seconds=ttl_seconds)
     assert stored is not None

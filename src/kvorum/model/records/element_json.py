@@ -4,7 +4,8 @@ These clients do not know how an element is stored, so they name it by this form
 Several stored elements can have the same form, such as the JSON string and the plain text ``vip``.
 
 Numbers keep their text on the way in and out, because a float would turn 1.10 into 1.1, and would
-lose the cents of 12345678901234567.89.
+lose the cents of 12345678901234567.89. Only the elements that are added to a set get the spelling
+of a float, because equal elements must have equal bytes.
 """
 
 import json
@@ -122,14 +123,31 @@ def _canonical_number(text: str) -> int | msgspec.Raw:
 
 
 def rounded_json(data: bytes) -> bytes:
-    """Return the bytes that releases up to 0.9.0 stored for this JSON, with floats as its numbers.
+    """Return the bytes that a Python client stores for this JSON, with floats as its numbers.
 
-    Sets still hold such elements, and a program names them by the text with which it added them.
+    Releases up to 0.9.0 stored them even if that changed a number. Sets still hold such elements,
+    and a program names them by the text with which it added them.
     """
     with suppress(ValueError, RecursionError):
         value = json.loads(data)
         return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
     return data
+
+
+def as_set_element(value: Any) -> msgspec.Raw:
+    """Return a parsed element with the bytes that a Python client stores for it.
+
+    Raises ``ValueError`` if that would change a number. A program that parses the number as a float
+    could not remove the exact element either.
+    """
+    given = msgspec.json.encode(value)
+    rounded = rounded_json(given)
+    if rounded != given and canonical_json(rounded) != canonical_json(given):
+        raise ValueError(
+            f"the element {given.decode():.60} has a number with more digits than a 64-bit float "
+            "holds, which a set cannot store; round the number, or write it as a string"
+        )
+    return msgspec.Raw(rounded)
 
 
 def with_equal_removals(

@@ -2,14 +2,16 @@
 
 import json
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.api.rest.crdt_updates import encode_change
-from kvorum.client.api.crdt_types import set_change
+from kvorum.client.api.crdt_types import EXACT_JSON, set_change
 from kvorum.client.arguments import JSON as JSON_CODEC
 from kvorum.model.quorum import Resolution
+from kvorum.wire.client_frames import CHANGE, TOMBSTONE
 from tests.support.fakes.http_node import Client, problem
 from tests.unit.api.rest.test_keys import JSON, MAP, NONE, SET, add_tables
 
@@ -34,15 +36,34 @@ def post(client: Client, path: str, body: bytes) -> None:
     assert client.ask("POST", path + NONE, body, **JSON).status == 204
 
 
+def add_with_own_codec(client: Client, elements: bytes) -> None:
+    raw = msgspec.json.decode(b"[%b]" % elements, type=list[msgspec.Raw])
+    change = set_change(EXACT_JSON, raw, ())
+    client.http.one.put(value=change, flags=TOMBSTONE | CHANGE, table=b"tags".ljust(8))
+
+
+def test_set_holds_an_added_number_once_in_any_spelling(client: Client) -> None:
+    post(client, SET, b'{"add": [0.00005, 5e-05, 19.90, 19.9, [1E3], [1000.0]]}')
+    elements = json.loads(client.ask("GET", SET).body)
+    assert sorted(elements, key=str) == [19.9, 0.00005, [1000.0]]
+
+
+@pytest.mark.parametrize("number", [b"12345678901234567.89", b"1E-400", b"[0.10000000000000001]"])
+def test_set_refuses_a_number_that_a_float_would_change(client: Client, number: bytes) -> None:
+    reply = client.ask("POST", SET + NONE, b'{"add": [1, %b]}' % number, **JSON)
+    assert problem(reply)["code"] == "bad_body"
+    assert client.ask("GET", SET).status == 404
+
+
 @pytest.mark.parametrize("number", NUMBERS)
-@pytest.mark.parametrize(
-    ("path", "change", "shown"),
-    [(MAP, b'{"set": {"n": %b}}', b'{"n":%b}'), (SET, b'{"add": [%b]}', b"[%b]")],
-)
+@pytest.mark.parametrize(("path", "shown"), [(MAP, b'{"n":%b}'), (SET, b"[%b]")])
 def test_number_keeps_its_text_in_gets_batches_and_listings(
-    client: Client, path: str, change: bytes, shown: bytes, number: bytes
+    client: Client, path: str, shown: bytes, number: bytes
 ) -> None:
-    post(client, path, change % number)
+    if path == MAP:
+        post(client, MAP, b'{"set": {"n": %b}}' % number)
+    else:
+        add_with_own_codec(client, number)
     assert client.ask("GET", path).body == shown % number + b"\n"
     table, batch = path.removesuffix("/keys/alice"), b'{"requests": [{"op":"get", "key":"alice"}]}'
     for reply in (
@@ -81,7 +102,7 @@ def test_value_that_could_not_be_read_back_is_refused(client: Client, value: byt
 def test_removal_takes_equal_numbers_and_those_that_an_earlier_release_rounded(
     client: Client, stored: bytes, removed: bytes, left: bytes
 ) -> None:
-    post(client, SET, b'{"add": [%b]}' % stored)
+    add_with_own_codec(client, stored)
     post(client, SET, b'{"remove": [%b]}' % removed)
     assert client.ask("GET", SET).body == b"[%b]\n" % left
 

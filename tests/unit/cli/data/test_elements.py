@@ -37,9 +37,12 @@ def shown(terminal: Terminal, table: str) -> str:
 def test_json_argument_is_printed_with_the_same_text(client, terminal: Terminal, text: str) -> None:
     assert terminal.run("add", "k", f"n={text}", "-t", "map") == 0
     assert shown(terminal, "map") == f'{{"n": {text}}}'
-    assert terminal.run("add", "k", text, "-t", "set") == 0
-    assert shown(terminal, "set") == f"[{text}]"
-    assert terminal.run("delete", "k", text, "-t", "set") == 0
+    if text == "12345678901234567.89":  # A set holds only numbers that fit into a float.
+        assert terminal.run("add", "k", text, "-t", "set") == 2
+    else:
+        assert terminal.run("add", "k", text, "-t", "set") == 0
+        assert shown(terminal, "set") == json.dumps([json.loads(text)])
+        assert terminal.run("delete", "k", text, "-t", "set") == 0
     assert client.sets("set")["k"].read() == set()
 
 
