@@ -88,8 +88,9 @@ def test_update_notices_a_delete_whose_tombstone_is_already_reaped(cluster):
     assert seen == [(b"old",), ()]
 
 
+@pytest.mark.parametrize("options", [{}, {"context": None}])
 @pytest.mark.parametrize("is_read_early", [True, False])
-def test_duplicate_of_a_moved_put_is_deleted_too(cluster, is_read_early):
+def test_duplicate_of_a_moved_put_is_deleted_too(cluster, is_read_early, options):
     """The first attempt reaches only node c, and its client moves on to node b."""
 
     async def write_and_delete():
@@ -101,7 +102,7 @@ def test_duplicate_of_a_moved_put_is_deleted_too(cluster, is_read_early):
             await job.get(key)
             cut = [(1, 2), (2, 1), (1, FIRST_CLIENT), (3, FIRST_CLIENT), (FIRST_CLIENT, 3)]
             world.network.cut(cut)
-            write = asyncio.create_task(table.set(key, b"new"))
+            write = asyncio.create_task(table.put(key, b"new", **options))
             while (early := await job.get(key, r=1)).value != b"new":
                 pass
             assert not write.done()
@@ -115,6 +116,23 @@ def test_duplicate_of_a_moved_put_is_deleted_too(cluster, is_read_early):
     key = asyncio.run(write_and_delete())
     cluster.sleep(5)
     assert not cluster.client().table("t").get(key, r=3)
+
+
+@pytest.mark.parametrize("lead_seconds", [0, 0.2])
+def test_first_attempt_on_a_cut_off_node_does_not_return(cluster, lead_seconds):
+    cluster.clock("a", lead_seconds)
+    with kvorum.connect(cluster.addresses) as client:
+        client.create_table("t", resolution="lww")
+        table, network = client.table("t"), cluster._world.network
+        key = next(key for key in "klmnopqrstu" if table.set(key, b"old").coordinator == 1)
+        cluster.sleep(1)
+        cut = [(1, 2), (2, 1), (1, 3), (3, 1)]
+        network.cut(cut)
+        assert table.put(key, b"new", context=None).coordinator != 1
+        table.delete(key, table.get(key).context)
+        network.heal(cut)
+        cluster.sleep(5)
+        assert not table.get(key, r=3)
 
 
 def test_del_removes_a_value_that_its_read_has_missed(cluster):

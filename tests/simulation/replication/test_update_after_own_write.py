@@ -77,6 +77,31 @@ def test_update_succeeds_after_another_client_has_deleted_the_key(cluster):
     assert {points.update(key, add_one).value for key in hinted} == {1}
 
 
+def test_update_after_an_own_delete_needs_no_fallback_node(cluster):
+    client = cluster.client("a")
+    client.create_table("points", resolution="lww")
+    points = client.table("points", values=kvorum.JSON)
+    cluster.partition("ab", "cde")
+    hinted = [key for key in KEYS if points.delete(key).primaries_acked == 0]
+    cluster.heal()
+    cluster.sleep(70)
+    cluster.kill("ab")
+    assert {points.update(key, add_one).value for key in hinted} == {1}
+
+
+def test_update_continues_when_the_nodes_that_took_the_write_are_removed(cluster):
+    points, hinted = write_on_the_small_side(cluster)
+    reconnect_nodes(cluster)
+    admin = cluster.client("c")
+    admin.table("points").delete_many(hinted)
+    cluster.sleep(70)
+    for node in "ab":
+        admin.change_member(node, "leave")
+        cluster.sleep(30)
+    assert {member.name for member in admin.topology.members} == set("cde")
+    assert {points.update(key, add_one).value for key in hinted} == {1}
+
+
 def test_set_stays_available_and_lets_updates_continue(cluster):
     points, hinted = write_on_the_small_side(cluster)
     assert points.touch("missing", 60) is None

@@ -13,6 +13,7 @@ to refuse a read.
 An ``update`` in a last-write-wins table would destroy a write that it has missed, so its get has a
 stricter rule, however long ago the write was. The result must have at least the timestamp of the
 write, or else be an exact read through the node that took it, as after a delete that was reaped.
+The rule ends when that node leaves the cluster.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.ops.requests import Get, Put, Request, decode_found, decode_stored
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import context_clock
+from kvorum.wire.client_frames import TOMBSTONE, TOUCH
 
 # Beyond these limits, a write is left to the nodes, which include it once they have reconnected.
 REMEMBERED_US: Final = 60_000_000
@@ -35,9 +37,9 @@ PATIENCE_US: Final = 1_000_000
 # The number of last-write-wins records whose timestamps are remembered, at about 300 bytes each.
 TIMESTAMPS_MAX: Final = 100_000
 MISSES_OWN_WRITE: Final = (
-    "this client has written the key to fallback nodes, and that write has not reached the key's "
-    "owners yet, so the update would replace it unseen; nothing was written. Try again when the "
-    "nodes reach each other, or replace the value with set()"
+    "this client has written the key to fallback nodes, and the key's owners do not show that "
+    "write, so the update could replace it unseen; nothing was written. Try again when node {} is "
+    "available, or replace the value with set()"
 )
 
 
@@ -59,8 +61,9 @@ class HintedWrites:
         # By table and key, oldest first: the node, until when the write is remembered, and whether
         # it has accepted an offer.
         self._holders: dict[str, dict[bytes, tuple[NodeConnection, int, bool]]] = {}
-        # For each last-write-wins record, oldest first: the node, and the timestamp of the write.
-        self.timestamps: OrderedDict[bytes, tuple[NodeConnection, int]] = OrderedDict()
+        # For each last-write-wins record, oldest first: the node, the timestamp of the write, and
+        # whether it is a delete.
+        self.timestamps: OrderedDict[bytes, tuple[NodeConnection, int, bool]] = OrderedDict()
 
     def is_active(self, now: int) -> bool:
         """Return whether any write is remembered."""
@@ -96,23 +99,25 @@ class HintedWrites:
                 return
             del self.timestamps[record]
         if holder is not None:
-            self.timestamps[record] = holder, clock
+            self.timestamps[record] = holder, clock, put.flags & (TOMBSTONE | TOUCH) == TOMBSTONE
             if len(self.timestamps) > TIMESTAMPS_MAX:
                 self.timestamps.popitem(last=False)
 
-    def is_missed(
+    def holder_of_missed(
         self, read: Request[Any], response: bytes, exact_at: NodeConnection | None
-    ) -> bool:
-        """Return whether the get of an update lacks a write.
+    ) -> int:
+        """Return the member with a write that the get of an update lacks, or 0 if it lacks none.
 
         ``exact_at`` is the node that has responded, or None if the read has lacked owners.
         """
         write = self._timestamp_for(read)
         if write is None or (exact_at is not None and exact_at.member == write[0].member):
-            return False
-        return context_clock(decode_found(response).context) < write[1]
+            return 0
+        found = decode_found(response)
+        is_included = context_clock(found.context) >= write[1] or (write[2] and not found)
+        return 0 if is_included else write[0].member
 
-    def _timestamp_for(self, read: Request[Any]) -> tuple[NodeConnection, int] | None:
+    def _timestamp_for(self, read: Request[Any]) -> tuple[NodeConnection, int, bool] | None:
         if isinstance(read, Get) and read.is_for_update:
             return self.timestamps.get(_record_id(read))
         return None

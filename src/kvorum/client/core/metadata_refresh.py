@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from kvorum.client.core.session import ClientSession
 
 COUNTER_WITH_CONTEXT: Final = (
-    "a counter cannot be deleted with a context, because later additions would be removed too; "
-    "nothing was written. Subtract the amount that you have read, or omit the context to reset "
-    "the counter"
+    "a counter cannot be deleted with a context or by update(), because later additions would be "
+    "removed too; nothing was written. Subtract the amount that you have read, or reset the "
+    "counter with a delete that has no context"
 )
 
 LEADER_HEDGE_DELAY_US: Final = 1_000_000

@@ -661,9 +661,10 @@ class ClientSession(PendingRequests):
         self, request: Request[Any], connection: NodeConnection, payload: bytes
     ) -> None:
         """Turn the result of an update's get into an error if it lacks the client's own write."""
-        is_exact = not frame_flags(payload) & INEXACT
-        if self.routes.hinted_writes.is_missed(request, payload, connection if is_exact else None):
-            request.error = QuorumNotMet(MISSES_OWN_WRITE)
+        exact_at = None if frame_flags(payload) & INEXACT else connection
+        member = self.routes.hinted_writes.holder_of_missed(request, payload, exact_at)
+        if member and (holder := self.routes.member_named(member)) is not None:
+            request.error = QuorumNotMet(MISSES_OWN_WRITE.format(holder.name))
 
     def _on_other_response(self, connection: NodeConnection, payload: bytes) -> None:
         """Handle a response that is late, reports a failure, or is a control message."""

@@ -110,7 +110,7 @@ from kvorum.protocol.disk.space import Write
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
-from kvorum.wire.client_frames import PutRequest
+from kvorum.wire.client_frames import RESENT, PutRequest
 
 SIBLINGS_TABLE: Final = Resolution.SIBLINGS
 MAP: Final = Resolution.MAP
@@ -517,7 +517,12 @@ class VersionWriter:
     def _lww_timestamp(self, record: bytes, context: bytes, put: PutRequest) -> int:
         """Return the timestamp of a write to a last-write-wins table. Raises ``NotWritten``."""
         seen = context_clock(context) if context else 0
-        self._tick_lww(highest_clock(record) if record else 0, seen, DELETE_STEP + 1)
+        floor = highest_clock(record) if record else 0
+        if put.retry_flags & RESENT and not put.is_delete:
+            # An earlier attempt may be hidden on a node whose clock is ahead. If it had the later
+            # timestamp, it would outlive a delete that has seen this attempt.
+            floor = max(floor, self._env.wall + self._clocks.largest_lead_us() - DELETE_STEP - 2)
+        self._tick_lww(floor, seen, DELETE_STEP + 1)
         if put.is_delete and put.context_length and not put.is_conditional:
             return seen + DELETE_STEP
         if put.after:
