@@ -15,6 +15,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 from kvorum.base.bounded_input import read_file
 from kvorum.base.file_errors import using
 from kvorum.base.quantities import counted
+from kvorum.base.terminal_text import joined_lines
 from kvorum.base.text_encoding import MARKED_ENCODINGS, as_utf8, encoding_of
 from kvorum.cli.data.trigger_process import (
     flush_each_line,
@@ -301,9 +302,8 @@ def _imported(option: str, path: str) -> Any:
     try:
         module = import_module(module_name)
     except (Exception, SystemExit) as error:
-        failure = SettingsInvalid(
-            f"{option} {path}: cannot import {module_name}: {type(error).__name__}: {error}"
-        )
+        text = f"{option} {path}: cannot import {module_name}: {type(error).__name__}: {error}"
+        failure = SettingsInvalid(joined_lines(text.splitlines()))
         frames = traceback.extract_tb(error.__traceback__)
         own = [frame for frame in frames[1:] if "importlib" not in frame.filename]
         if own:

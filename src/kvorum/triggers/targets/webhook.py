@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from functools import partial
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
@@ -32,11 +33,20 @@ class _Number:
     def __init__(self, text: str) -> None:
         self.text = text
 
+    @override
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Number) and self.text == other.text
+
+    @override
+    def __hash__(self) -> int:
+        return hash(float(self.text))  # A set must have the same order in each retry.
+
 
 def _encode_number(value: object) -> msgspec.Raw:
     if not isinstance(value, _Number):
         raise TypeError(f"a value of type {type(value).__name__} cannot be sent as JSON")
-    return exact_number(value.text)
+    # Many receivers could not parse a number beyond the range of a float.
+    return exact_number(value.text if isfinite(float(value.text)) else "null")
 
 
 # The codec for values that a webhook receives as JSON.
