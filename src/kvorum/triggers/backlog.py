@@ -26,7 +26,7 @@ from kvorum.triggers.sources.dynamodb_stream import (
     StreamPosition,
     iterator_request,
 )
-from kvorum.triggers.state.feed_position import Progress, decode_payload
+from kvorum.triggers.state.feed_position import decode_payload
 from kvorum.triggers.state.migration import MIGRATED, legacy_feed_position, legacy_position_key
 from kvorum.triggers.state.queries import Steps, get, list_keys, run
 from kvorum.triggers.state.records import CHECKPOINTS, sort_key_of
@@ -166,22 +166,23 @@ def _payload(trigger: _Trigger) -> Steps[bytes]:
     return b"" if lease is None else lease.payload
 
 
-def _feed_progress(trigger: _Trigger) -> Steps[Progress]:
+def _feed_progress(trigger: _Trigger) -> Steps[tuple[list[int], bool]]:
+    """Return a trigger's position, and whether it is still listing the existing records."""
     table, name, key, sort_key = trigger
     if not sort_key:
         found = yield from get(CONSUMERS, legacy_position_key(table, name))
-        return Progress(legacy_feed_position(table, name, found))
-    payload, listed_until = decode_payload((yield from _payload(trigger)))
+        return legacy_feed_position(table, name, found), False
+    payload, listing = decode_payload((yield from _payload(trigger)))
     found = yield from get(LEASES, key, sort_key_of(name, CHECKPOINTS, payload.checkpoint))
-    return Progress(payload.position(payload.base(found.value)), listed_until)
+    return payload.position(payload.base(found.value)), listing is not None
 
 
 def _measure_trigger(reader: LogReader, trigger: _Trigger, wall: int) -> Steps[LogReader]:
-    position, listed_until = yield from _feed_progress(trigger)
+    position, is_listing = yield from _feed_progress(trigger)
     measured = yield from _measure_feed(reader, position, wall)
-    if listed_until is None:
+    if not is_listing:
         return measured
-    # An unknown number of existing records comes before these changes.
+    # An unknown number of existing records comes on top of these changes.
     return replace(measured, is_exact=False, lag_us=measured.lag_us or None)
 
 

@@ -113,13 +113,13 @@ MISTAKES = (
         case(
             mistake,
             [replace(draw_aged_program(seed), faults=()) for seed in VARIANTS],
-            "stale copy",
+            checker,
             is_long=True,
         )
-        for mistake in (
-            api.new_trigger_starts_with_the_oldest_stored_change,
-            api.trigger_saves_its_position_before_the_listing,
-            api.interrupted_listing_starts_from_a_later_position,
+        for mistake, checker in (
+            (api.new_trigger_starts_with_the_oldest_stored_change, "stale copy"),
+            (api.trigger_saves_its_position_before_the_listing, "stale copy"),
+            (api.listing_delivers_a_record_that_it_has_read_ahead, "wrong change"),
         )
     ),
 )

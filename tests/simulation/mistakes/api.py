@@ -96,15 +96,9 @@ def new_trigger_starts_with_the_oldest_stored_change(patch):
 def trigger_saves_its_position_before_the_listing(patch):
     save = FeedPosition.save
     patch.setattr(
-        FeedPosition, "save", lambda stored, position, listed_until=None: save(stored, position)
+        FeedPosition, "save", lambda stored, position, listing=None: save(stored, position)
     )
 
 
-def interrupted_listing_starts_from_a_later_position(patch):
-    save = FeedPosition.save
-
-    def only_after_the_listing(stored, position, listed_until=None):
-        if listed_until is None:
-            save(stored, position)
-
-    patch.setattr(FeedPosition, "save", only_after_the_listing)
+def listing_delivers_a_record_that_it_has_read_ahead(patch):
+    patch.setattr(OlderRecords, "_unchanged", lambda records, listed: listed)

@@ -16,6 +16,7 @@ from kvorum.testing import Cluster
 from kvorum.triggers import DeadLetters, TriggerResult, run_trigger
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Start
+from kvorum.triggers.state import feed_position
 
 RECORDS = {(f"k{number}", sort_key): number for number in range(6) for sort_key in ("", "s")}
 
@@ -202,20 +203,43 @@ def test_anew_is_not_forgotten_if_the_process_ends_before_its_first_delivery(cli
     assert Copy(aged).run() == TriggerResult(handled=len(RECORDS))
 
 
-def test_changes_that_are_discarded_during_the_check_are_replaced_by_a_listing(
-    cluster, client, jobs, monkeypatch
-):
-    Copy(jobs).run()
-    jobs.set_many(RECORDS)
-    source, keys = started_source(client, Start(anew=True)), []
-    monkeypatch.setattr(RETENTION_US, "value", 1_000_000)
-    cluster.sleep(6)
+def test_new_trigger_receives_the_stored_changes_as_well_as_the_older_records(aged):
+    aged["job"] = 1
+    aged.delete("job")
+    aged["k0"] = 10
+    aged["k0"] = 11
+    copy = Copy(aged)
+    assert copy.run() == TriggerResult(handled=len(RECORDS) + 3)
+    assert [change.value for change in copy.changes if change.key == "job"] == [1, None]
+    assert copy.values == contents(aged)
+
+
+@pytest.mark.long
+def test_listing_may_last_longer_than_changes_are_kept(cluster, jobs, monkeypatch):
+    def write_slowly(count):
+        if copy.changes[-1].key != "clock":
+            jobs["clock"] = count
+            cluster.sleep(0.5)
+
+    jobs.set_many({f"k{number}": number for number in range(150)})
+    for _ in range(2):
+        discard_changes(cluster)
     assert list(jobs.changes(anew=True, timeout_seconds=0)) == []
-    while (events := source.read(100)) or source.is_listing:
-        keys += [(event.key.decode(), event.sort_key.decode()) for event in events]
-        source.acknowledge(len(events))
-    source.release()
-    assert sorted(keys) == sorted(RECORDS)
+    monkeypatch.setattr(RETENTION_US, "value", 40_000_000)
+    copy = Copy(jobs, write_slowly)
+    copy.run()
+    assert copy.values == contents(jobs)
+
+
+def test_start_of_a_listing_outlives_later_checkpoints(aged, monkeypatch):
+    monkeypatch.setattr(feed_position, "DIFFERENCES_MAX", 0)
+    copy = Copy(aged)
+    for count in (3, 7):
+        aged[f"new{count}"] = count
+        copy.run_until(count)
+    copy.run()
+    assert len(copy.changes) == len(RECORDS) + 2
+    assert copy.values == contents(aged)
 
 
 def test_failing_record_holds_back_neither_the_listing_nor_the_feed(aged):

@@ -10,7 +10,7 @@ from kvorum.triggers import DeadLetters
 from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import find_table
 from kvorum.triggers.sources.dynamodb_stream import ShardPosition, StreamPosition
-from kvorum.triggers.state.feed_position import FeedPayload, decode_payload
+from kvorum.triggers.state.feed_position import FeedPayload, ListingPayload, decode_payload
 
 LEASE = (
     b'{"holder":"0a1b","description":"process 7 on a","ttl_us":10000000}\n'
@@ -57,7 +57,11 @@ def test_stored_feed_position_of_format_2_is_readable():
 
 
 def test_stored_listing_is_readable_and_is_not_taken_for_a_plain_position():
-    stored = b'{"listed_until":"AWs=","feed":{"partitions":2,"checkpoint":"","differences":{}}}'
-    assert decode_payload(stored) == (FeedPayload(2, "", {}), b"\x01k")
+    stored = (
+        b'{"start":"7.1","listed_until":"AWs=",'
+        b'"feed":{"partitions":2,"checkpoint":"7.2","differences":{}}}'
+    )
+    feed = FeedPayload(2, "7.2", {})
+    assert decode_payload(stored) == (feed, ListingPayload("7.1", b"\x01k", feed))
     with pytest.raises(kvorum.BadRequest):
         FeedPayload.decode(stored)  # Triggers of 0.9.0 read every payload in this way.

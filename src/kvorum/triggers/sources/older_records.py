@@ -17,6 +17,7 @@ from kvorum.client.record_listing import RecordWalk, records_of
 from kvorum.client.results import live_versions
 from kvorum.client.sync_client import Client
 from kvorum.model.key_hashing import engine_key, partition_of_key, partition_shift
+from kvorum.model.records.record import Value
 from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import SourceTable
 from kvorum.wire.messages.changes import NOW, OLDEST
@@ -31,7 +32,11 @@ class ListedRecord(NamedTuple):
     event: Event
 
 
-def resolve_position(client: Client, table: SourceTable, position: list[int]) -> list[int]:
+def _log_index(value: Value) -> int:
+    return int.from_bytes(value.dot[8:], "big")
+
+
+def _resolve_position(client: Client, table: SourceTable, position: list[int]) -> list[int]:
     """Replace ``NOW`` and ``OLDEST`` in a position by log indexes. Raises ``ChangesLost``."""
     request = make_changes_request(table.name, position, 0)
     request.timeout = client.runtime.timeout_us
@@ -62,11 +67,26 @@ class OlderRecords:
         if not self._page:
             self._read_page()
         self._update_bounds()
-        page, self._page = self._page, []
+        older = [
+            record
+            for record in self._page
+            if not self._starts[record.partition] < record.log_index <= self._ends[record.partition]
+        ]
+        unchanged = self._unchanged(older)
+        self._page = []
+        return unchanged
+
+    def _unchanged(self, records: list[ListedRecord]) -> list[ListedRecord]:
+        """Leave out the records that have been written since they were listed.
+
+        A listing reads ahead, so the feed may already have delivered a later change.
+        """
+        table = self._client.table(self._table.name)
+        current = table.get_many([(one.event.key, one.event.sort_key) for one in records])
         return [
             record
-            for record in page
-            if not self._starts[record.partition] < record.log_index <= self._ends[record.partition]
+            for record, found in zip(records, current, strict=True)
+            if [_log_index(value) for value in live_versions(found)] == [record.log_index]
         ]
 
     def _read_page(self) -> None:
@@ -92,7 +112,7 @@ class OlderRecords:
         return ListedRecord(
             key,
             partition_of_key(key, partition_shift(len(self._starts))),
-            int.from_bytes(value.dot[8:], "big"),
+            _log_index(value),
             # With the record's index, the event has the same id as the change that wrote it.
             Event(record.key, record.sort_key, str(value.clock), (value.data,)),
         )
@@ -102,11 +122,11 @@ class OlderRecords:
         client, table, page = self._client, self._table, self._page
         if any(record.log_index > self._ends[record.partition] for record in page):
             # A record can be beyond the end, if it is from a lost region whose clocks were ahead.
-            self._ends = resolve_position(client, table, [NOW])
+            self._ends = _resolve_position(client, table, [NOW])
         if any(self._ends[one.partition] and not self._starts[one.partition] for one in page):
             # The position 0 stands for the start of a log that did not exist yet.
             wanted = [NOW if start else OLDEST for start in self._starts]
-            found = resolve_position(client, table, wanted)
+            found = _resolve_position(client, table, wanted)
             self._starts = [
                 start or oldest or end
                 for start, oldest, end in zip(self._starts, found, self._ends, strict=True)

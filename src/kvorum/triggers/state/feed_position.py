@@ -38,12 +38,7 @@ class FeedPayload(msgspec.Struct):
 
     def base(self, checkpoint: bytes | None) -> list[int]:
         """Return the position that the differences refer to, given the checkpoint's record."""
-        if not self.checkpoint:
-            return [0] * self.partitions
-        try:
-            return msgspec.json.decode(zlib.decompress(checkpoint or b""), type=list[int])
-        except (msgspec.DecodeError, zlib.error) as error:
-            raise BadRequest(INVALID) from error
+        return _decode_checkpoint(checkpoint) if self.checkpoint else [0] * self.partitions
 
     def position(self, base: list[int]) -> list[int]:
         return [index + self.differences.get(partition, 0) for partition, index in enumerate(base)]
@@ -55,24 +50,32 @@ class ListingPayload(msgspec.Struct):
     The position is nested, so that a reader that knows no listings fails instead of skipping one.
     """
 
-    listed_until: bytes  # The engine key of the last handled record, or empty at the start.
-    feed: FeedPayload  # The position from which the trigger continues after the listing.
+    start: str  # The name of the checkpoint with the position at which the trigger has started.
+    listed_until: bytes
+    feed: FeedPayload
 
 
-def decode_payload(payload: bytes) -> tuple[FeedPayload, bytes | None]:
+def decode_payload(payload: bytes) -> tuple[FeedPayload, ListingPayload | None]:
     """Return the position in a payload, and the progress of an unfinished listing, if any."""
     try:
         listing = msgspec.json.decode(payload, type=ListingPayload)
     except msgspec.DecodeError:
         return FeedPayload.decode(payload), None
-    return listing.feed, listing.listed_until
+    return listing.feed, listing
 
 
-class Progress(NamedTuple):
-    """What a trigger has handled."""
+def _decode_checkpoint(record: bytes | None) -> list[int]:
+    try:
+        return msgspec.json.decode(zlib.decompress(record or b""), type=list[int])
+    except (msgspec.DecodeError, zlib.error) as error:
+        raise BadRequest(INVALID) from error
 
-    position: list[int]
-    listed_until: bytes | None = None  # As in ``ListingPayload``; None if no listing remains.
+
+class Listing(NamedTuple):
+    """The progress of a new trigger through the records that its feed lacks."""
+
+    start: list[int]  # The position at which the trigger has started.
+    listed_until: bytes  # The engine key of the last handled record, or empty.
 
 
 class FeedPosition:
@@ -84,40 +87,49 @@ class FeedPosition:
         self._checkpoint = ""
         self._base: list[int] = []
         self._checkpoints_written = 0
+        self._start = ""  # The checkpoint of the listing's start, if there is one.
 
-    def load(self) -> Progress:
-        payload, listed_until = decode_payload(self._lease.payload)
+    def load(self) -> tuple[list[int], Listing | None]:
+        payload, stored = decode_payload(self._lease.payload)
         self._base = payload.base(self._records.get(CHECKPOINTS, payload.checkpoint))
-        self._checkpoint = payload.checkpoint
-        return Progress(payload.position(self._base), listed_until)
+        self._checkpoint, listing = payload.checkpoint, None
+        if stored is not None:
+            self._start = stored.start
+            start = _decode_checkpoint(self._records.get(CHECKPOINTS, stored.start))
+            listing = Listing(start, stored.listed_until)
+        return payload.position(self._base), listing
 
-    def clear(self) -> None:
-        """Discard the saved position. Raises ``LockLost`` as ``save`` does."""
-        if self._lease.payload:
-            self._lease.write(b"")
-
-    def save(self, position: list[int], listed_until: bytes | None = None) -> None:
+    def save(self, position: list[int], listing: Listing | None = None) -> None:
         """Raises ``LockLost`` if another process has taken the lease."""
-        if len(self._base) != len(position):
+        outdated: list[str] = []
+        if listing is not None and not self._start:
+            outdated = self._write_checkpoint(listing.start)
+            self._start = self._checkpoint
+        elif len(self._base) != len(position):
             self._checkpoint, self._base = "", [0] * len(position)
         differences = {
             partition: index - base
             for partition, (index, base) in enumerate(zip(position, self._base, strict=True))
             if index != base
         }
-        outdated: list[str] = []
         if len(differences) > DIFFERENCES_MAX:
-            # If the write of the lease succeeds, this list cannot include a successor's checkpoint.
-            outdated = list(self._records.items(CHECKPOINTS))
-            self._checkpoints_written += 1
-            name = f"{self._lease.token}.{self._checkpoints_written}"
-            self._records.set(CHECKPOINTS, name, zlib.compress(msgspec.json.encode(position)))
-            self._checkpoint, self._base, differences = name, position, {}
+            outdated, differences = self._write_checkpoint(position), {}
         feed = FeedPayload(len(position), self._checkpoint, differences)
         payload = msgspec.json.encode(
-            feed if listed_until is None else ListingPayload(listed_until, feed)
+            feed if listing is None else ListingPayload(self._start, listing.listed_until, feed)
         )
         if payload != self._lease.payload:
             self._lease.write(payload)
         for name in outdated:
-            self._records.delete(CHECKPOINTS, name)
+            if listing is None or name != self._start:
+                self._records.delete(CHECKPOINTS, name)
+
+    def _write_checkpoint(self, position: list[int]) -> list[str]:
+        """Make a position the base of the differences, and return the earlier checkpoints."""
+        # If the write of the lease succeeds, this list cannot include a successor's checkpoint.
+        earlier = list(self._records.items(CHECKPOINTS))
+        self._checkpoints_written += 1
+        name = f"{self._lease.token}.{self._checkpoints_written}"
+        self._records.set(CHECKPOINTS, name, zlib.compress(msgspec.json.encode(position)))
+        self._checkpoint, self._base = name, position[:]
+        return earlier

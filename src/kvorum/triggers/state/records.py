@@ -9,8 +9,8 @@ and sort key:
   ``ListingPayload`` in ``triggers/state/feed_position.py`` for an atomic table, and
   ``StreamPosition`` in ``triggers/sources/dynamodb_stream.py`` for a DynamoDB table. Other triggers
   use the lease of their consumer.
-- ``kvorum.leases``, ``NAME#checkpoint/N``: The log indexes to which a ``FeedPayload`` refers, as a
-  JSON list compressed with zlib.
+- ``kvorum.leases``, ``NAME#checkpoint/N``: The log indexes to which a payload refers, as a JSON
+  list compressed with zlib.
 - ``kvorum.dead-letters``, ``NAME/LETTER``: A MessagePack map with ``failed_at_us``, ``error``,
   ``first_part`` and ``more_parts``. The parts together are an ``Event`` of ``triggers/event.py``,
   as a MessagePack map.
