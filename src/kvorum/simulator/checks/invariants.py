@@ -188,13 +188,17 @@ class InvariantChecker:
             self._record_copy(write, version, machine, level)
 
     def _has_lost(self, delete: Write, context: bytes) -> bool:
-        """Return whether a delete had nothing to store, because its key has a later version."""
-        return delete.can_lose and any(
-            version.order[0] >= context_clock(context)
-            for other in self._history.writes.values()
-            if other.name == delete.name
-            for version in other.versions
-        )
+        """Return whether a delete had nothing to store, because its key has a later version.
+
+        If so, also set the delete's key, which a write otherwise gets when it is stored.
+        """
+        for other in self._history.writes.values() if delete.can_lose else ():
+            if other.name == delete.name and any(
+                version.order[0] >= context_clock(context) for version in other.versions
+            ):
+                delete.key = other.key
+                return True
+        return False
 
     def _acknowledged_version(
         self, coordinator: "Process", write: Write, context: bytes
@@ -206,6 +210,9 @@ class InvariantChecker:
         """
         clock = context_clock(context)
         matching = [version for version in write.versions if version.order[0] == clock]
+        if not matching and write.table.lww:
+            # An attempt that has read an earlier one follows it directly, and can lose at once.
+            matching = [version for version in write.versions if version.order[0] == clock - 1]
         own = [version for version in matching if version.member == coordinator.machine.member]
         if own:
             return own[-1]

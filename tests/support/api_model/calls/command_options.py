@@ -42,7 +42,7 @@ def use_key_commands(c):
     expect("delete --blind", run("delete", *record, "--blind")[0], 0)
     run("put", *record, "2", "--blind")
     expect("get of siblings", run("get", *record), (HAS_SIBLINGS, "1\n2\n"))
-    expect("get --one of siblings", run("get", *record, "--one")[0], HAS_SIBLINGS)
+    expect("get --one of siblings", run("get", *record, "--one"), (HAS_SIBLINGS, ""))
     expect("keys", run("keys"), (0, "k\n"))
     expect("range", run("range", "k"), (0, "s\t1\ns\t2\n"))
     expect("delete", run("delete", *as_hex)[0], 0)
