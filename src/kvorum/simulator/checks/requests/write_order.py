@@ -22,9 +22,11 @@ from typing import TYPE_CHECKING, Any
 
 from kvorum.client.results import Found, Stored
 from kvorum.model.records.causal_context import context_clock, context_dots
+from kvorum.simulator.checks.availability.health import Health
 from kvorum.simulator.checks.key_history import REFUSED, Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.ledger import BUFFERED
+from kvorum.simulator.runtime.troubles import Trouble
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -173,7 +175,14 @@ class WriteOrderChecker:
         may_have_lost_it = any(
             world.ledger.losses(one, earlier.key, earlier.sent_at, BUFFERED) for one in owners
         )
+        # A write goes ahead if an owner's engine fails during the read, and says so in its result.
+        health = Health(world, later.sent_at)
+        was_unreadable = self._results[later].partial_read and any(
+            period.trouble is Trouble.BAD_DISK and period.began <= later.acked_at
+            for owner in owners
+            for period in health.of_node(owner.member)
+        )
         return Exemption.DUPLICATE_SIBLING.when(bool(earlier.retry)) or Exemption.STALE_READ.when(
-            (has_fallbacks or has_moved or may_have_lost_it or bool(plan.regions))
+            (has_fallbacks or has_moved or may_have_lost_it or was_unreadable or bool(plan.regions))
             and not self._must_have_read(later, earlier)
         )
