@@ -21,10 +21,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final
 
-from xxhash import xxh3_128_digest
-
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.ops.requests import Get, Put, Request, decode_found, decode_stored
+from kvorum.model.key_hashing import blake2b
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import context_clock
 from kvorum.wire.client_frames import TOMBSTONE, TOUCH
@@ -45,7 +44,8 @@ MISSES_OWN_WRITE: Final = (
 
 def _record_id(request: Get[Any] | Put[Any]) -> bytes:
     key = request.partition_key
-    return xxh3_128_digest(request.table_id + len(key).to_bytes(4, "big") + key + request.sort_key)
+    place = request.table_id + len(key).to_bytes(4, "big") + key + request.sort_key
+    return blake2b(place, digest_size=16).digest()
 
 
 def _is_responsive(connection: NodeConnection, now: int) -> bool:
