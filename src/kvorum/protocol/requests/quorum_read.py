@@ -841,7 +841,9 @@ class QuorumRead(HintReader):
         """Whether the read relies on owners that may lack writes that they have acknowledged."""
         if self.is_quorum(self.counted):
             return False
-        is_synced = self.table.durability >= Durability.QUORUM
+        # A crashed owner has kept what it had synced, which helps only if the quorums overlap.
+        overlaps = self.r + self.table.w > self.replicas.n
+        is_synced = overlaps and self.table.durability >= Durability.QUORUM
         return not (self.is_exact and (is_synced or self._has_all_owners))
 
     def response_flags(self) -> int:

@@ -382,8 +382,9 @@ class InvariantChecker:
             )
 
     def check_get(
-        self, key: bytes, table: TablePlan, name: str, started_at: int, found: Found
+        self, key: bytes, table: TablePlan, name: str, started_at: int, found: Found, r: int = 0
     ) -> None:
+        """``r`` is the quorum of a get that may have asked further nodes for a write, or 0."""
         dropped_at = self.dropped_at.get(table.name, started_at)
         if started_at > dropped_at:
             coordinator = self._world.all_machines[found.coordinator]
@@ -401,7 +402,7 @@ class InvariantChecker:
         shown = self._shown(history, name, started_at, siblings)
         self._history.order.check_get(name, found)
         if history.lww:
-            self._check_lww_get(history, name, started_at, found, siblings)
+            self._check_lww_get(history, name, started_at, found, siblings, r)
             return
         known = history.mask_of(context_dots(found.context))
         covered = known | history.reaped_before(started_at, self._world.read_behind(found))
@@ -415,7 +416,7 @@ class InvariantChecker:
                 f"explain only {history.sibling_limit}"
             )
         self._world.wiped_regions.check_get(history, name, found, started_at, known | reaped)
-        self._check_get_overlap(history, name, started_at, found, known | reaped)
+        self._check_get_overlap(history, name, started_at, found, known | reaped, r)
         for copy in history.held_before(started_at, found.replicas):
             if not (known | reaped) & copy.version.bit:
                 self._world.fail_unless(
@@ -426,7 +427,7 @@ class InvariantChecker:
                 )
 
     def _check_get_overlap(
-        self, history: KeyHistory, name: str, started_at: int, found: Found, covered: int
+        self, history: KeyHistory, name: str, started_at: int, found: Found, covered: int, r: int
     ) -> None:
         ring = self._world.ring_of_member(found.replicas[0])
         owners = ring.owners_of_engine_key(history.key)
@@ -439,7 +440,7 @@ class InvariantChecker:
             covered,
             True,
             found.may_miss_acknowledged,
-            len(found.replicas),
+            min(len(found.replicas), r or len(found.replicas)),
         )
 
     def _is_catching_up(self, copy: AcknowledgedCopy, found: Found) -> Exemption | None:
@@ -594,6 +595,7 @@ class InvariantChecker:
         started_at: int,
         found: Found,
         siblings: tuple[Sibling, ...],
+        r: int,
     ) -> None:
         if len(siblings) > 1:
             self._world.fail(f"siblings: {name} is last-write-wins but has {len(siblings)} values")
@@ -601,7 +603,7 @@ class InvariantChecker:
         covered = history.reaped_since(started_at)
         for version in history.versions:
             covered |= version.bit if version.order <= order else 0
-        self._check_get_overlap(history, name, started_at, found, covered)
+        self._check_get_overlap(history, name, started_at, found, covered, r)
         for copy in history.held_before(started_at, found.replicas):
             if (
                 copy.version.order > order

@@ -362,8 +362,9 @@ class SimulatedClient(SimulatedIoAdapter):
         shown = b", ".join(sibling.value or b"-" for sibling in found.siblings)[:80].decode()
         self.world.schedule.note(f"{self.name} {operation.kind} {operation.name}: [{shown}]")
         if self.world.checks.is_checked(found.coordinator, operation.name):
+            r = request.query.r if isinstance(request, GetAfter) else 0
             self.world.checks.check_get(
-                key, operation.table, operation.name, operation.started_at, found
+                key, operation.table, operation.name, operation.started_at, found, r
             )
             if operation.kind == "update" and operation.table.lww:
                 check_update(
