@@ -1,7 +1,7 @@
 """The manual's programs are safe to copy: many workers can run them, and settings can change.
 
 Each program is taken from its page or from ``examples/``, and runs unchanged on a simulated
-cluster. The workers' clock stands still, so that their events all have the same time.
+cluster. The workers' clock is fixed, so that all their events have the same time.
 """
 
 import ast
